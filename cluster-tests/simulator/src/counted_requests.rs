@@ -39,10 +39,11 @@ async fn count(
             workload.reached("contents of a new file");
         }
         Some(Ok(MetadataRequest::RecallsDone { recalls, .. })) => {
-            workload.reached("shared acknowledgment");
+            if recalls.len() > 1 {
+                workload.reached("shared acknowledgment");
+            }
             acknowledge(&Vec::from_iter(recalls.iter().map(|(ticket, _)| *ticket)));
         }
-        Some(Ok(MetadataRequest::RecallDone { ticket, .. })) => acknowledge(&[ticket]),
         Some(Ok(MetadataRequest::KeepAlive { .. })) => acknowledge(&[]),
         Some(Ok(MetadataRequest::ReportLosses { report, .. })) => {
             workload.reached("report of losses");

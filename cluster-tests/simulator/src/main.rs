@@ -22,6 +22,7 @@ mod metadata_host;
 mod network;
 mod observer;
 mod planted;
+mod planted_clock;
 mod planted_collection;
 mod planted_defrag;
 mod planted_log;

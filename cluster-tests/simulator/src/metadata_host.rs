@@ -7,15 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_meta::lease::LeaseRules;
-use cairn_meta::namespace::cluster;
-use cairn_meta::namespace::command::Action;
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::raft::memory_log::{Bug, LogDisk};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup, StateMachineLogic};
 use cairn_meta::service::in_memory::{Disks, Server, member};
 use cairn_meta::service::{DataDirectory, ServiceOptions, ServiceTimings};
 use cairn_net::transport::{RequestHandler, Transport};
-use cairn_proto::ids::RequestId;
 use cairn_proto::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::programs::DataRoom;
@@ -27,12 +23,10 @@ use crate::clock::MachineClock;
 use crate::layout::{CLUSTER, PARTITIONS, REPLICAS};
 use crate::network::{Network, Node, address_of};
 use crate::planted::Planted;
+use crate::planted_clock::with_own_clock;
 use crate::planted_past::forgetful;
 use crate::planted_service::PlantedService;
 use crate::state_disk::StateDisk;
-
-/// The pause between two attempts to raise the feature level.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// The machine of one metadata server.
 pub(crate) struct MetadataHost {
@@ -172,6 +166,7 @@ impl MetadataHost {
             servers: self.servers.clone(),
             transport: match planted {
                 Some(Planted::PastForgotten) => forgetful(transport, members(self.servers.len())),
+                Some(Planted::ClocksNotCompared) => with_own_clock(transport),
                 _ => transport,
             },
             clock: Arc::new(MachineClock),
@@ -192,7 +187,6 @@ impl MetadataHost {
             *running.group.lock() = Some(group.clone());
             let room = running.room.clone();
             service.report_free_space(DataDirectory::measured_by(move || *room.lock()));
-            cairn_runtime::task::spawn(collect_blocks(group.clone()));
             let mut failure = group.failure();
             let service: Arc<dyn RequestHandler> = match planted {
                 Some(planted) => PlantedService::start(service, group, planted),
@@ -214,24 +208,6 @@ impl MetadataHost {
                 *running.exit.lock() = Some(reason);
             }
         }
-    }
-}
-
-/// Raises the feature level far enough for garbage collection, so that every simulation collects deleted blocks.
-async fn collect_blocks(group: Arc<MetadataGroup>) {
-    let mut leadership = group.leadership();
-    while leadership.wait_for(Option::is_some).await.is_ok() {
-        let cluster = cluster::cluster(&*group.view()).ok().flatten();
-        if cluster.as_ref().is_some_and(|cluster| cluster.feature_level >= Feature::BlockGc.level()) {
-            return;
-        }
-        if cluster.is_some() {
-            // The loop retries after a failure.
-            drop(
-                group.propose(RequestId::random(), Action::RaiseFeatureLevel { level: Feature::BlockGc.level() }).await,
-            );
-        }
-        tokio::time::sleep(PAUSE).await;
     }
 }
 

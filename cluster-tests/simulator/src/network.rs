@@ -11,7 +11,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
-use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::{Service, ServiceError};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -396,16 +395,7 @@ impl Network {
             _ => call.payload.concat().into(),
         };
         let Call { service, request, timeout, header, .. } = call;
-        let incoming = Incoming {
-            service,
-            request,
-            timeout,
-            from: None,
-            certificate: None,
-            version: WireVersion::ALL[0],
-            header,
-            payload,
-        };
+        let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
         let message = Message { from, to, life: None, call: number, body: Body::Request(incoming) };
         // The real transport duplicates nothing. A duplicate could open a second session that the client never sees.
         let may_double = matches!(service, Service::Metadata | Service::Raft | Service::Chunk);

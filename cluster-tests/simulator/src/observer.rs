@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_meta::namespace::command::{Action, Command, Outcome};
-use cairn_meta::namespace::feature_level::Feature;
-use cairn_meta::namespace::{self, claims, cluster};
+use cairn_meta::namespace::{self, claims};
 use cairn_meta::raft::StateMachineLogic;
 use cairn_meta::storage::engine::Changes;
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
@@ -102,18 +101,13 @@ impl Observer {
 
     /// Tells the workload what a command has done to a session. `view` is the state after the command.
     fn follow_session(&self, view: &dyn ReadView, command: &Command, outcome: &Outcome) -> Result<(), StorageError> {
-        let has_claims = || {
-            Ok::<_, StorageError>(
-                cluster::cluster(view)?.is_some_and(|cluster| cluster.feature_level >= Feature::Claims.level()),
-            )
-        };
         let mut given_up = Vec::new();
         let session = match &command.action {
-            Action::ExpireSession { session } if has_claims()? => {
+            Action::ExpireSession { session } => {
                 self.workload.revoked(*session, true);
                 *session
             }
-            Action::EndSession { session } | Action::ExpireSession { session } => {
+            Action::EndSession { session } => {
                 self.workload.session_ended(*session);
                 return Ok(());
             }

@@ -35,9 +35,9 @@ impl PlantedCollection {
                 blocks.iter_mut().for_each(|(_, at_least)| *at_least = Generation(0));
                 (ChunkRequest::Held { table, disk, blocks }, pretended)
             }
-            (Planted::CondemnedIsHeld, ChunkRequest::PutNewer { table, blocks, at_least }) => {
+            (Planted::CondemnedIsHeld, ChunkRequest::Put { table, blocks, at_least }) => {
                 let none = vec![Generation(0); at_least.len()];
-                (ChunkRequest::PutNewer { table, blocks, at_least: none }, at_least)
+                (ChunkRequest::Put { table, blocks, at_least: none }, at_least)
             }
             (_, request) => (request, Vec::new()),
         }
@@ -95,9 +95,9 @@ impl RequestHandler for PlantedCollection {
                 told.filter_map(|(held, at_least)| Some((held.as_mut()?, at_least))).for_each(pretend);
                 ChunkReply::Held(held)
             }
-            Ok(ChunkReply::PutNewer(mut put)) => {
+            Ok(ChunkReply::Put(mut put)) => {
                 put.iter_mut().map(|(_, generation)| generation).zip(&pretended).for_each(pretend);
-                ChunkReply::PutNewer(put)
+                ChunkReply::Put(put)
             }
             _ => return Ok(answer),
         };

@@ -79,9 +79,7 @@ impl PlantedLog {
             _ => None,
         };
         let (stamp, mutation) = match request {
-            Some(
-                MetadataRequest::Mutate { stamp, mutation, .. } | MetadataRequest::MutateFor { stamp, mutation, .. },
-            ) => (stamp, mutation),
+            Some(MetadataRequest::Mutate { stamp, mutation, .. }) => (stamp, mutation),
             _ => return self.transport.call(address, call).await,
         };
         match (self.planted, mutation) {
@@ -105,6 +103,6 @@ impl PlantedLog {
 
 /// Encodes a request with a batch that names no cached inodes.
 fn encoded(stamp: Stamp, mutation: Mutation) -> Bytes {
-    let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
+    let request = MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
     codec::encode(&request).expect("it came with as many bytes").into()
 }

@@ -20,8 +20,7 @@ pub(crate) fn forgetful(inner: Arc<dyn Transport>, members: Vec<MetadataMember>)
         async move {
             let Some(member) = asked else { return inner.call(address, call).await };
             let members = MembersAt { at: None, members: Members { voters: Vec::new(), nodes: Default::default() } };
-            let said =
-                Acquaintance { member, has_past: false, remembers: true, known: Vec::new(), held: None, members };
+            let said = Acquaintance { member, has_past: false, known: Vec::new(), held: None, members };
             fake::outcome(address, Ok(RaftReply::Acquaintance(Box::new(said))))
         }
     })

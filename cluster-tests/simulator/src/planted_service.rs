@@ -271,11 +271,6 @@ impl RequestHandler for PlantedService {
             Service::Metadata => incoming.message::<MetadataRequest>().ok(),
             _ => None,
         };
-        if self.planted == Planted::ClocksNotCompared
-            && (incoming.service, peer.role) == (Service::Admin, Role::Metadata)
-        {
-            return Err(ServiceError::Unavailable { reason: "planted".into() });
-        }
         if self.planted == Planted::GrantBetweenCheckAndApply {
             return self.grant_pinned(peer, incoming, request).await;
         }

@@ -142,14 +142,6 @@ impl Run {
         Ok(())
     }
 
-    /// An administrator raises the feature level to the newest one.
-    pub(crate) fn raise_feature_level(&mut self) -> Result<(), Over> {
-        self.wait("the newest feature level", 60 * SECOND, |run| {
-            let reply = run.ask(&AdminRequest::FeatureLevel { raise: true })?;
-            Ok(matches!(reply, Some(AdminReply::FeatureLevel(status)) if status.level == status.newest))
-        })
-    }
-
     /// Waits for a condition. It is a violation if the condition does not hold within this many nanoseconds.
     pub(crate) fn wait(
         &mut self,

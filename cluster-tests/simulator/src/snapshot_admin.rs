@@ -119,11 +119,7 @@ impl SnapshotAdmin {
                 }
                 return Some(directories());
             }
-            // A cluster that got files before all its metadata servers had responded is not at the newest level yet.
-            (AdminRequest::Snapshot(SnapshotRequest::Create { .. }), _) => {
-                return Some(AdminRequest::FeatureLevel { raise: true });
-            }
-            (AdminRequest::FeatureLevel { .. }, _) => return Some(directories()),
+            (AdminRequest::Snapshot(SnapshotRequest::Create { .. }), _) => return Some(directories()),
             (_, Some(AdminReply::Snapshot(SnapshotReply::Directories(listed)))) => {
                 self.is_done = world.workload.phase() != Phase::Work && listed.is_empty();
                 SnapshotRequest::List(SnapshotsOf::Number(listed.choose(&mut self.dice)?.directory))

@@ -402,12 +402,6 @@ impl Workload {
                 self.reached("full metadata");
                 return None;
             }
-            // The cluster may not have the newest feature level yet.
-            ClientError::Protocol { reason }
-                if matches!(call, Call::Publish { .. }) && reason.contains("requires feature level") =>
-            {
-                return None;
-            }
             // The unnamed file was lost with the session.
             ClientError::Fs(_)
                 if matches!(call, Call::Publish { .. }) && self.revocations.may_have_lost_open_files(life) =>

@@ -77,15 +77,14 @@ impl ChunkServer {
             let (incarnation, disks, damaged) = (self.incarnation, self.disk_reports(), Vec::new());
             let heartbeat = Heartbeat { node, incarnation, table, disks, damaged, repaired: repaired.clone() };
             let sync_micros = self.disks().map(|disk| (disk, 500)).collect();
-            let request = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
+            let request = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat });
             let Ok((newest, tasks, ..)) = self.member.ask("heartbeat", request).await else { continue };
             repaired = tasks.iter().map(|task| (task.block, task.disk)).collect();
             if newest > table {
                 let announced = newest.max(self.member.counts.table());
                 *self.member.counts.table.lock() = announced;
-                let known = table;
-                let requests = [ChunkControlRequest::TableChanges { known }, ChunkControlRequest::WholeTable { known }];
-                if let Ok(Ok(epoch)) = tokio::time::timeout(FETCH_TIMEOUT, self.member.fetch_table(requests)).await {
+                let request = ChunkControlRequest::Table { known: table };
+                if let Ok(Ok(epoch)) = tokio::time::timeout(FETCH_TIMEOUT, self.member.fetch_table(request)).await {
                     // A real server counts the servers in its table.
                     search.set_spread(Spread::of_chunk_servers(*self.member.counts.servers.lock()));
                     table = epoch.max(table);

@@ -90,8 +90,7 @@ impl Client {
         // The stand-in pretends to have the table of the moment at which it starts.
         let known = *own.table.get_or_insert(table);
         if table > known {
-            let requests = [MetadataRequest::TableChanges { known }, MetadataRequest::WholeTable { known }];
-            own.table = Some(self.member.fetch_table(requests).await?.max(known));
+            own.table = Some(self.member.fetch_table(MetadataRequest::Table { known }).await?.max(known));
         }
         Ok(std::mem::replace(&mut own.leases, leases) == leases)
     }
@@ -121,7 +120,7 @@ impl Client {
                 // The leader repeats a recall whose acknowledgment is lost.
                 let _ = self
                     .member
-                    .ask("recall", typed!(MetadataRequest::RecallDone { session, ticket, open: false }))
+                    .ask("recall", typed!(MetadataRequest::RecallsDone { session, recalls: vec![(ticket, false)] }))
                     .await;
             }
         }

@@ -40,11 +40,6 @@ pub(crate) async fn next_tick(due: &mut Instant, interval: Duration) {
     tokio::time::sleep_until(*due).await;
 }
 
-/// Returns whether the leader is too old for a request.
-pub(crate) fn is_unsupported(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(LeaderError::Refused(TransportError::TooOld { .. })))
-}
-
 /// One stand-in's connection to the metadata servers.
 pub(crate) struct Member {
     leader: Leader,
@@ -58,7 +53,7 @@ impl Member {
             TransportError::Refused { error, .. } => {
                 !matches!(error, ServiceError::NotLeader { .. } | ServiceError::Unavailable { .. })
             }
-            error => error.is_unsupported(),
+            error => matches!(error, TransportError::OtherProtocol { .. }),
         };
         let transport = Arc::new(QuicTransport::with_tuning(identity, tuning())?);
         let leader = Leader::new(transport.clone(), cluster.metadata.clone().into(), is_final);
@@ -90,17 +85,14 @@ impl Member {
     }
 
     /// Fetches the partition table or its changes, and returns the table's epoch. Only the beginning of the response is
-    /// decoded. `requests` has the current and the older form of the request.
-    pub(crate) async fn fetch_table<Q: ServiceRequest + Serialize>(&self, requests: [Q; 2]) -> Result<TableEpoch> {
-        // Every response with a table begins with its variant and the epoch, and the integer's length is not known.
+    /// decoded.
+    pub(crate) async fn fetch_table<Q: ServiceRequest + Serialize>(&self, request: Q) -> Result<TableEpoch> {
+        // Every response with a table begins with two variants and the epoch, and the integer's length is not known.
         let epoch = |bytes: &[u8]| {
-            let first = (2..=bytes.len().min(10)).find_map(|length| codec::decode(&bytes[..length]).ok());
-            Ok(first.map_or(TableEpoch(0), |(_, epoch): (u32, TableEpoch)| epoch))
+            let first = (3..=bytes.len().min(11)).find_map(|length| codec::decode(&bytes[..length]).ok());
+            Ok(first.map_or(TableEpoch(0), |(_, _, epoch): (u32, u32, TableEpoch)| epoch))
         };
-        match self.send("table", &requests[0], ATTEMPT_TIMEOUT, epoch).await {
-            Err(error) if is_unsupported(&error) => self.send("table", &requests[1], ATTEMPT_TIMEOUT, epoch).await,
-            result => result,
-        }
+        self.send("table", &request, ATTEMPT_TIMEOUT, epoch).await
     }
 
     async fn send<Q: ServiceRequest + Serialize, R>(
@@ -110,9 +102,8 @@ impl Member {
         timeout: Duration,
         decode: impl Fn(&[u8]) -> Result<R, codec::CodecError>,
     ) -> Result<R> {
-        let (header, version) = (codec::encode(message)?.into(), message.wire_version());
-        let call =
-            Call { service: Q::SERVICE, request: RequestId::random(), timeout, header, payload: Vec::new(), version };
+        let header = codec::encode(message)?.into();
+        let call = Call { service: Q::SERVICE, request: RequestId::random(), timeout, header, payload: Vec::new() };
         let counted = |bytes: &[u8]| {
             self.counts.note(kind, bytes.len());
             decode(bytes)
@@ -142,24 +133,23 @@ impl Member {
     }
 
     async fn next_version(&self, known: Option<AccessVersion>) -> Result<AccessVersion> {
-        let Some(known) = known else { return self.fetch_pages(AccessVersion::default(), 0).await };
+        let Some(known) = known else { return self.fetch_pages(AccessVersion::default()).await };
         let (wait_ms, timeout) = (ACCESS_POLL_MS, Duration::from_millis(ACCESS_POLL_MS.into()) + ATTEMPT_TIMEOUT);
         match self.ask_within("access list", typed!(JoiningRequest::AccessChanges { known, wait_ms }), timeout).await {
             Ok(None) => Ok(known),
             Ok(Some(changes)) if changes.edits.is_empty() && changes.version.digest != known.digest => {
-                self.fetch_pages(known, 0).await
+                self.fetch_pages(known).await
             }
             Ok(Some(changes)) => Ok(changes.version),
-            Err(error) if is_unsupported(&error) => self.fetch_pages(known, wait_ms).await,
             Err(error) => Err(error),
         }
     }
 
-    async fn fetch_pages(&self, known: AccessVersion, wait_ms: u32) -> Result<AccessVersion> {
-        let (mut from, timeout) = (0, Duration::from_millis(wait_ms.into()) + ATTEMPT_TIMEOUT);
+    async fn fetch_pages(&self, known: AccessVersion) -> Result<AccessVersion> {
+        let mut from = 0;
         loop {
-            let request = typed!(JoiningRequest::AccessList { known, from, wait_ms });
-            match self.ask_within("access list", request, timeout).await? {
+            let request = typed!(JoiningRequest::AccessList { known, from });
+            match self.ask("access list", request).await? {
                 Some(page) if page.more => from += page.entries.len() as u64,
                 Some(page) => return Ok(page.version),
                 None => return Ok(known),

@@ -15,6 +15,7 @@ use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::metadata::{
     Covered, LoggedOperation, MetadataRequest, Mutation, MutationAttempt, NewNode, OpenMode, Query, Stamp,
 };
+use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::typed;
 
 use crate::client::Client;
@@ -78,8 +79,11 @@ impl Writer {
 
     /// Fetches the partition table.
     pub async fn table(&self) -> Result<PartitionTable> {
-        let request = typed!(MetadataRequest::WholeTable { known: TableEpoch(0) });
-        self.client.member.ask("table", request).await?.context("the cluster has no partition table")
+        let request = typed!(MetadataRequest::Table { known: TableEpoch(0) });
+        match self.client.member.ask("table", request).await? {
+            TableUpdate::Whole(table) => Ok(table),
+            _ => anyhow::bail!("the cluster has no partition table"),
+        }
     }
 
     /// Creates a file of invented blocks, which the stand-ins for their owners list from now on.
@@ -135,7 +139,8 @@ impl Writer {
         let mut covered = vec![Covered { inode: InodeId::ROOT, open: false }];
         loop {
             let (mutation, taken_for) = (request.message.clone(), Vec::new());
-            let message = typed!(MetadataRequest::Mutate { stamp, mutation, covered: covered.clone(), taken_for });
+            let message =
+                typed!(MetadataRequest::Mutate { user: None, stamp, mutation, covered: covered.clone(), taken_for });
             match member.ask("change", message).await? {
                 MutationAttempt::Settled(result, _) => {
                     let slowest = &mut member.counts.tally.lock().slowest_change;

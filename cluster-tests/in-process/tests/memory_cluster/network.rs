@@ -13,11 +13,11 @@ use cairn_proto::codec;
 use cairn_proto::extent::{ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::INLINE_MAX_BYTES;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
 use cairn_proto::protocol::write_reserve::ReserveShare;
-use cairn_proto::protocol::{FsError, WireVersion};
 use parking_lot::Mutex;
 
 use super::MemoryCluster;
@@ -78,17 +78,6 @@ impl Network {
     async fn call(self: Arc<Self>, address: SocketAddr, call: Call) -> Outcome {
         let message: MetadataRequest = fake::message(&call);
         let (cluster, certificate) = (self.cluster.clone(), self.certificate);
-        let (speaks, needs) = (WireVersion::V2, call.version);
-        if needs > speaks && cluster.speaks_only_v2.load(Ordering::SeqCst) {
-            return Err(TransportError::TooOld { address, speaks, needs });
-        }
-        if matches!(message, MetadataRequest::Restore { .. }) && cluster.lacks_restores.load(Ordering::SeqCst) {
-            return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs });
-        }
-        let is_new = needs > WireVersion::V5 && matches!(message, MetadataRequest::Trash { .. });
-        if is_new && cluster.lacks_trash_search.load(Ordering::SeqCst) {
-            return Err(TransportError::TooOld { address, speaks: WireVersion::V5, needs });
-        }
         let session = message.session();
         cluster.delay().await;
         if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
@@ -126,13 +115,12 @@ impl MemoryCluster {
         message: MetadataRequest,
     ) -> Result<MetadataReply, TransportError> {
         self.check(&message);
-        if !matches!(message, MetadataRequest::KeepAlive { .. } | MetadataRequest::Distances { .. }) {
+        if !matches!(message, MetadataRequest::KeepAlive { .. }) {
             self.traffic.requests.fetch_add(1, Ordering::SeqCst);
         }
         match &message {
             MetadataRequest::Mutate {
-                mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::CommitMerged { .. },
-                ..
+                mutation: Mutation::CommitStored { .. } | Mutation::CommitMerged { .. }, ..
             } => {
                 drop(self.commits.lock().await);
             }
@@ -151,7 +139,7 @@ impl MemoryCluster {
         let header = codec::encode(&sent(message.clone(), has_leases, self.listed_at_once.load(Ordering::SeqCst)))
             .expect("a message")
             .into();
-        let incoming = fake::incoming(Call { header, ..call.clone() }, None, WireVersion::ALL[0]);
+        let incoming = fake::incoming(Call { header, ..call.clone() }, None);
         let answer = self.server.handle(certificate, incoming).await;
         // There is no answer while the server restarts.
         let answer = answer.ok_or_else(|| fake::unreachable(address))?;
@@ -175,13 +163,9 @@ impl MemoryCluster {
     fn check(&self, message: &MetadataRequest) {
         match message {
             MetadataRequest::Mutate {
-                mutation:
-                    Mutation::Commit { extents, .. }
-                    | Mutation::CommitStored { extents, .. }
-                    | Mutation::CommitMerged { extents, .. },
+                mutation: Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. },
                 ..
             } => self.check_extents(extents),
-            MetadataRequest::RecallDone { session, ticket, .. } => self.check_recall(*session, *ticket),
             MetadataRequest::RecallsDone { session, recalls } => {
                 recalls.iter().for_each(|(ticket, _)| self.check_recall(*session, *ticket));
             }

@@ -42,9 +42,7 @@ impl DurableBlocks {
     }
 
     fn check(&self, session: SessionId, single: &Mutation) -> Option<String> {
-        let (Mutation::Commit { extents, inode, .. }
-        | Mutation::CommitStored { extents, inode, .. }
-        | Mutation::CommitMerged { extents, inode, .. }) = single
+        let (Mutation::CommitStored { extents, inode, .. } | Mutation::CommitMerged { extents, inode, .. }) = single
         else {
             return None;
         };

@@ -73,7 +73,7 @@ fn replicas(store: &DiskStore) -> Vec<(BlockId, Generation)> {
 impl RequestHandler for OldCopies {
     async fn handle(&self, peer: Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
         match codec::decode(&incoming.header) {
-            Ok(ChunkRequest::Put { blocks, .. } | ChunkRequest::PutNewer { blocks, .. }) => {
+            Ok(ChunkRequest::Put { blocks, .. }) => {
                 blocks.iter().for_each(|put| self.allow(put.block, ANY));
             }
             Ok(

@@ -17,7 +17,7 @@ const ROUNDS: usize = 2;
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.world.workload.has_contenders.store(true, Ordering::Relaxed);
     run.operations = 0;
-    run.raise_feature_level()?;
+    run.status()?;
     (0..ROUNDS).try_for_each(|_| play_round(run))
 }
 

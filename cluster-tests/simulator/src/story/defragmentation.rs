@@ -5,7 +5,7 @@
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use rand::RngExt;
 
-use super::folder_replicas::{raise_feature_level, until};
+use super::folder_replicas::until;
 use crate::run::{Over, Run, SECOND};
 use crate::workload::Activity;
 
@@ -13,7 +13,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     if run.dice.random_bool(0.5) {
         run.world.workload.write_few_contents();
     }
-    raise_feature_level(run)?;
+    run.status()?;
     for _ in 0..2 {
         let pause = run.dice.random_range(3 * SECOND..7 * SECOND);
         run.pass(pause)?;
@@ -24,7 +24,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     }
     run.world.workload.set_activity(Activity::WatchNames);
     run.snapshot_admin.iter_mut().for_each(|admin| admin.is_clearing = true);
-    let is_done = |reply: &AdminReply| matches!(reply, AdminReply::Defrag(now) if now.queued == 0 && !now.scanning);
+    let is_done = |reply: &AdminReply| matches!(reply, AdminReply::Defrag(now) if now.queued == 0);
     let done = until(run, "defragmentation", &AdminRequest::Defrag { enable: None }, is_done);
     run.world.workload.set_activity(Activity::Anything);
     run.snapshot_admin.iter_mut().for_each(|admin| admin.is_clearing = false);

@@ -16,7 +16,7 @@ fn prepare(run: &mut Run) -> Result<Node, Over> {
     if run.faults.is_empty() {
         run.world.workload.set_activity(Activity::OwnDirectories);
     }
-    run.raise_feature_level()?;
+    run.status()?;
     Ok(run.world.layout.first_client() + run.dice.random_range(0..run.world.layout.clients))
 }
 

@@ -15,7 +15,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     let played = match run.dice.random_range(0..3) {
         0 => failed_clients::silence(run),
         1 => failed_clients::kill(run),
-        _ => run.raise_feature_level().and_then(|()| run.kill_leaders(3, 3 * SECOND)),
+        _ => run.status().and_then(|_| run.kill_leaders(3, 3 * SECOND)),
     };
     run.world.workload.set_activity(Activity::Anything);
     played

@@ -15,7 +15,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     if run.dice.random_bool(0.5) {
         run.world.workload.write_few_contents();
     }
-    raise_feature_level(run)?;
+    run.status()?;
     for left in (0..run.dice.random_range(2..=4)).rev() {
         let pause = run.dice.random_range(SECOND / 4..4 * SECOND);
         run.pass(pause)?;
@@ -29,13 +29,6 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.until_nothing_lacks(BOUND)?;
     let node = run.dice.random_range(run.world.layout.metadata..run.world.layout.servers());
     replaced_disks::replace(run, node)
-}
-
-/// Raises the feature level. A cluster needs this if it got files before all its metadata servers had responded.
-pub(super) fn raise_feature_level(run: &mut Run) -> Result<(), Over> {
-    let is_newest =
-        |reply: &AdminReply| matches!(reply, AdminReply::FeatureLevel(status) if status.level == status.newest);
-    until(run, "raising the feature level", &AdminRequest::FeatureLevel { raise: true }, is_newest)
 }
 
 /// Repeats an administrator's request until the response is the expected one.

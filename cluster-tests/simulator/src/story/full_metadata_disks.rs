@@ -13,7 +13,7 @@ use crate::run::{Over, Run, SECOND};
 const CAPACITY_BYTES: u64 = 160 << 20;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
-    run.raise_feature_level()?;
+    run.status()?;
     run.world.workload.fills_metadata.store(true, Ordering::Relaxed);
     let floor = floor(CAPACITY_BYTES, 0);
     // With the third amount, the leader's estimate reaches the floor between two measurements.

@@ -8,7 +8,7 @@ use rand::RngExt;
 use crate::run::{Over, Run, SECOND};
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
-    run.raise_feature_level()?;
+    run.status()?;
     let cell_bytes = run.world.workload.cell_bytes as u64;
     for _ in 0..8 {
         let bytes = run.dice.random_bool(0.6).then(|| cell_bytes * run.dice.random_range(10..200));

@@ -7,7 +7,7 @@ use crate::faults::Fault;
 use crate::run::{Over, Run, SECOND};
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
-    run.raise_feature_level()?;
+    run.status()?;
     let layout = run.world.layout;
     for _ in 0..2 {
         run.pass(2 * SECOND)?;

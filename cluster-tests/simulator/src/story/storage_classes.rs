@@ -8,7 +8,7 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::storage_class::StorageClass;
 use rand::RngExt;
 
-use super::folder_replicas::{raise_feature_level, until};
+use super::folder_replicas::until;
 use super::replaced_disks;
 use crate::run::{Over, Run, SECOND};
 
@@ -19,7 +19,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     if run.dice.random_bool(0.3) {
         run.world.workload.write_few_contents();
     }
-    raise_feature_level(run)?;
+    run.status()?;
     let is_done = |reply: &AdminReply| *reply == AdminReply::Done;
     for left in (0..run.dice.random_range(1..=3)).rev() {
         let coded = StorageClass { pool: PoolId::with_code(Code::ALL[0]), after_s: run.dice.random_range(0..4) / 3 };

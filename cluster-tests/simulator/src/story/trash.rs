@@ -20,7 +20,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         run.world.workload.has_restorers.store(true, Ordering::Relaxed);
         run.operations = 0;
     }
-    run.raise_feature_level()?;
+    run.status()?;
     keep(run, 3600)?;
     run.kill_leaders(1, 5 * SECOND)?;
     run.wait("a restore", BOUND, |run| Ok(!has_restorers || run.world.workload.paths().contains_key(RESTORED)))?;

@@ -9,6 +9,8 @@ use cairn_proto::clock::Clock;
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::Upgrade;
+use parking_lot::Mutex;
 
 use super::access::audit_trail::AuditTrail;
 use super::access::joining_authority::JoiningAuthority;
@@ -20,7 +22,6 @@ use super::replication::table_cache::TableCache;
 use crate::errors::{internal, invalid};
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::{Feature, Features};
 use crate::raft::MetadataGroup;
 use crate::storage::{ReadView, StorageError, in_background};
 
@@ -49,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) data: OnceLock<DataDirectory>,
     /// The joining CA, if one is configured.
     pub(crate) joining: OnceLock<JoiningAuthority>,
+    /// The progress of this server's migration, and its checkpoint.
+    pub(crate) upgrade: Mutex<Upgrade>,
 }
 
 impl Context {
@@ -73,6 +76,7 @@ impl Context {
             audit,
             data,
             joining,
+            upgrade: Mutex::default(),
         }
     }
 
@@ -103,27 +107,10 @@ impl Context {
         self.table.table(&*view).map_err(broken)
     }
 
-    /// Returns the features that are enabled in this server's current state.
-    pub(crate) fn features(&self) -> Result<Features, ServiceError> {
-        Features::read(&*self.group.view()).map_err(broken)
-    }
-
-    /// Rejects a request that needs a feature which is not enabled yet.
-    pub(crate) fn require(&self, feature: Feature) -> Result<(), ServiceError> {
-        let features = self.features()?;
-        if features.has(feature) {
-            return Ok(());
-        }
-        let (needed, level) = (feature.level(), features.level);
-        Err(invalid(format!(
-            "this operation requires feature level {needed}, but the cluster is at level {level}; raise it with \
-             `cairnctl feature-level --raise`"
-        )))
-    }
-
-    /// Proposes an action that does not belong to any request.
+    /// Proposes an action that nobody has asked for. Unlike a requested change, it does not end the way back after an
+    /// upgrade.
     pub(crate) async fn propose(&self, action: Action) -> Result<Outcome, ServiceError> {
-        self.group.propose(RequestId::random(), action).await
+        self.group.propose(RequestId::NONE, action).await
     }
 }
 

@@ -11,8 +11,7 @@ use tokio::sync::{OnceCell, Semaphore};
 /// Returns the stamp of a batch that is more than a sixteenth full.
 pub(crate) fn stamp_of(message: &MetadataRequest) -> Option<Stamp> {
     match message {
-        MetadataRequest::Mutate { stamp, mutation: Mutation::Batch { operations }, .. }
-        | MetadataRequest::MutateFor { stamp, mutation: Mutation::Batch { operations }, .. } => {
+        MetadataRequest::Mutate { stamp, mutation: Mutation::Batch { operations }, .. } => {
             (operations.len() > tunables().operations_per_batch / 16).then_some(*stamp)
         }
         _ => None,
@@ -59,8 +58,13 @@ mod tests {
     fn a_batch_is_large_above_64_operations() {
         for (count, expected) in [(64, None), (65, Some(STAMP))] {
             let mutation = batch(Default::default(), vec![unlink(ROOT, "a"); count]);
-            let message =
-                MetadataRequest::Mutate { stamp: STAMP, mutation, covered: Vec::new(), taken_for: Vec::new() };
+            let message = MetadataRequest::Mutate {
+                user: None,
+                stamp: STAMP,
+                mutation,
+                covered: Vec::new(),
+                taken_for: Vec::new(),
+            };
             assert_eq!(stamp_of(&message), expected);
         }
     }

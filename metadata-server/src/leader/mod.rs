@@ -12,6 +12,7 @@ pub(crate) mod defrag;
 pub(crate) mod gc;
 pub(crate) mod large_batches;
 pub(crate) mod leadership;
+pub(crate) mod migration;
 pub(crate) mod options;
 pub(crate) mod planner;
 pub(crate) mod quotas;

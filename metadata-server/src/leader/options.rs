@@ -59,12 +59,6 @@ impl ServiceTimings {
     pub fn lock_timeout(&self) -> Duration {
         self.lock_timeout.min(self.session_timeout)
     }
-
-    /// Returns the silence after which a session expires in any case. A session that cannot be resumed ends early,
-    /// because the leader cannot take single leases away from it.
-    pub(crate) fn silence_limit(&self, has_claims: bool) -> Duration {
-        if has_claims { self.session_timeout } else { self.lock_timeout() }
-    }
 }
 
 impl Default for ServiceTimings {

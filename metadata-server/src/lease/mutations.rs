@@ -187,9 +187,9 @@ impl LeaseTable {
                     let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
                     conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
                     drop(earlier);
-                    let ticket = allowed.ticket(self.next_ticket);
+                    let ticket = self.next_ticket;
                     self.next_ticket += 1;
-                    let recall = Recall::new(kind, need.last_name, now, self.outages.storing).within(scope);
+                    let recall = Recall::new(kind, need.last_name, now, self.outages.storing).within(scope, allowed);
                     known.recalls.insert(need.inode, ticket, recall);
                     self.holders.change(session, need.inode, |holding| {
                         (holding.leased, holding.open) = (false, false);

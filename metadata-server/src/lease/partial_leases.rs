@@ -63,13 +63,12 @@ impl LeaseTable {
     pub(super) fn may_keep_part(&self, session: SessionId, inode: InodeId) -> bool {
         let mut recalls = self.recalls_of(session, inode);
         let holding = self.holders.of(session, inode);
-        holding.recalls < MOST_NARROW_RECALLS
-            && (holding.leased || recalls.any(|(ticket, recall)| recall.leaves_part(ticket)))
+        holding.recalls < MOST_NARROW_RECALLS && (holding.leased || recalls.any(|(_, recall)| recall.leaves_part()))
     }
 
     /// Records what a client keeps when it acknowledges a recall with `open`.
-    pub(super) fn keep_part(&mut self, session: SessionId, inode: InodeId, ticket: u64, recall: &Recall) {
-        if recall.leaves_part(ticket) {
+    pub(super) fn keep_part(&mut self, session: SessionId, inode: InodeId, recall: &Recall) {
+        if recall.leaves_part() {
             let keeps_entries = matches!(recall.scope, RecallScope::Entries(_));
             self.holders.change(session, inode, |holding| {
                 (holding.leased, holding.keeps_entries) = (true, keeps_entries);

@@ -17,6 +17,7 @@ pub(super) struct Recall {
     pub(super) last_name: bool,
     /// What the client must drop besides the attributes.
     pub(super) scope: RecallScope,
+    pub(super) options: RecallOptions,
     pub(super) issued: Duration,
     /// The value of `Outages::storing` when the recall was issued.
     pub(super) outages_before: Duration,
@@ -28,17 +29,17 @@ pub(super) struct Recall {
 
 impl Recall {
     pub(super) fn new(kind: Kind, last_name: bool, issued: Duration, outages_before: Duration) -> Self {
-        let scope = RecallScope::Everything;
-        Self { kind, last_name, scope, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
+        let (scope, options) = (RecallScope::Everything, RecallOptions::default());
+        Self { kind, last_name, scope, options, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
     }
 
-    pub(super) fn within(self, scope: RecallScope) -> Self {
-        Self { scope, ..self }
+    pub(super) fn within(self, scope: RecallScope, options: RecallOptions) -> Self {
+        Self { scope, options, ..self }
     }
 
     /// Returns whether the client may keep a part of its lease.
-    pub(super) fn leaves_part(&self, ticket: u64) -> bool {
-        RecallOptions::of(ticket).same_data || self.scope != RecallScope::Everything
+    pub(super) fn leaves_part(&self) -> bool {
+        self.options.same_data || self.scope != RecallScope::Everything
     }
 
     pub(super) fn kind(&self) -> Kind {
@@ -87,12 +88,12 @@ impl Recalls {
         allowed: RecallOptions,
         scope: &RecallScope,
     ) -> Option<u64> {
-        let suffices = |ticket: u64, recall: &Recall| {
-            let has = RecallOptions::of(ticket);
+        let suffices = |recall: &Recall| {
+            let has = recall.options;
             let is_as_strict = has.after_turn <= allowed.after_turn && has.same_data <= allowed.same_data;
             recall.kind == kind && recall.last_name >= last_name && is_as_strict && recall.scope.includes(scope)
         };
-        self.of_inode(inode).find(|(ticket, recall)| suffices(*ticket, recall)).map(|(ticket, _)| ticket)
+        self.of_inode(inode).find(|(_, recall)| suffices(recall)).map(|(ticket, _)| ticket)
     }
 
     pub(super) fn waiters_mut(&mut self, ticket: u64) -> Option<&mut BTreeSet<MutationId>> {
@@ -157,6 +158,7 @@ impl Recalls {
                 exclusive,
                 last_name: recall.last_name,
                 scope: recall.scope.clone(),
+                options: recall.options,
             });
             self.insert(inode, ticket, Recall { handed_out: Some(now), ..recall });
         }

@@ -330,7 +330,7 @@ impl LeaseTable {
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
         let (inode, recall) = self.acknowledge(session, ticket, open)?;
         if open {
-            self.keep_part(session, inode, ticket, &recall);
+            self.keep_part(session, inode, &recall);
         }
         if recall.kind().has_ended() {
             // No lease was granted while the recall was outstanding, so the client has nothing cached. The response

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::table::LeaseTable;
@@ -63,8 +62,8 @@ impl LeaseTable {
     pub(super) fn is_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) -> Option<bool> {
         let has_locked = self.contention.take_locker(inode) == Some(session);
         let exclusive = self.recalls_of(session, inode).filter(|(_, recall)| recall.kind() == Kind::Exclusive);
-        let is_early = exclusive.map(|(ticket, recall)| {
-            let options = RecallOptions::of(ticket);
+        let is_early = exclusive.map(|(_, recall)| {
+            let options = recall.options;
             options.after_turn.then_some(!(has_locked && options.sole_waiter) && now < recall.issued + TURN)
         });
         is_early.min().flatten()

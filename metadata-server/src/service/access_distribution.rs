@@ -11,20 +11,17 @@ use cairn_proto::tunables::tunables;
 
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
-use crate::leader::access::key_records;
 use crate::leader::access::list_cache::{Lists, has_same_entries};
 use crate::leader::access::list_edits::ListEdits;
 use crate::leader::context::Context;
 use crate::leader::leadership::{CurrentLeader, Leader};
 
-/// Returns a page of the access list. Returns None if the caller's copy of the list is still current after waiting for
-/// the duration `wait`.
+/// Returns a page of the access list. Returns None if the caller's copy of the list is still current.
 pub(super) async fn page(
     context: &Context,
     current: &CurrentLeader,
     peer: &PeerIdentity,
     (known, from): (AccessVersion, u64),
-    wait: Duration,
 ) -> Result<Option<AccessPage>, ServiceError> {
     let role = check_member(peer)?;
     let page = |list: &AccessList, is_current| {
@@ -34,16 +31,16 @@ pub(super) async fn page(
         Ok(leader) => leader,
         Err(redirect) => {
             let list = part(role, &context.access_lists.lists.borrow());
-            let is_newer = key_records::are_recorded(&list) && list.version().changes > known.changes;
+            let is_newer = list.version().changes > known.changes;
             return if is_newer && differs(role, &list, known) { Ok(Some(page(&list, false))) } else { Err(redirect) };
         }
     };
-    let lists = await_change(context, &leader, peer, known, if from == 0 { wait } else { Duration::ZERO }).await?;
+    let lists = await_change(context, &leader, peer, known, Duration::ZERO).await?;
     let list = part(role, &lists);
     Ok((from > 0 || differs(role, &list, known)).then(|| page(&list, true)))
 }
 
-/// Works like [`page`], but returns the changes since the caller's list.
+/// Returns the changes since the caller's list, or `None` if there are none within `wait`.
 pub(super) async fn changes(
     context: &Context,
     leader: &Leader,

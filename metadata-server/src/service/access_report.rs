@@ -10,10 +10,9 @@ use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::config::check_name;
 
 use super::{grant_change, lease_report, mutations};
-use crate::errors::{invalid, unavailable};
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, ancestry, cluster};
 use crate::storage::ReadView;
 
@@ -45,7 +44,6 @@ pub(super) async fn grant(
     by: &PeerIdentity,
     wanted: Wanted,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::AccessControl)?;
     check(&wanted.certificate)?;
     check_users(wanted.users)?;
     let grant = match &wanted.folder {
@@ -65,10 +63,7 @@ pub(super) async fn resolve_directory(
     leader: &Arc<Leader>,
     path: &[u8],
 ) -> Result<InodeId, ServiceError> {
-    let view = context.fresh_view().await?;
-    if !ancestry::names_are_indexed(&*view).map_err(broken)? {
-        return Err(unavailable("the leader is still indexing the directory entries of older files; try again later"));
-    }
+    context.group.linearize().await?;
     let folder = lease_report::resolve(context, leader, path).await?;
     let attributes = mutations::attributes(&*context.group.view(), folder).map_err(broken)?;
     match attributes.is_some_and(|attributes| attributes.kind == NodeKind::Directory) {

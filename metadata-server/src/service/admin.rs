@@ -1,5 +1,5 @@
 //! `Service::Admin` handles requests from `cairnctl`. Other metadata servers also use it, for example to query a
-//! server's clock and capabilities.
+//! server's clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,21 +7,17 @@ use std::time::Duration;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::catalog::CatalogRequest;
-use cairn_proto::protocol::quotas::QuotaRequest;
-use cairn_proto::protocol::snapshots::SnapshotRequest;
-use cairn_proto::protocol::trash::TrashAdminRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::expected_transfers::expect_transfers;
 use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, disk_places, folder_replicas, gateways, identities, lease_report,
-    lock_report, maintenance, management, parity_check, plan, quota_admin, snapshot_admin, status, tokens, trash,
-    waiting_work,
+    lock_report, maintenance, management, parity_check, plan, quota_admin, snapshot_admin, status, status_report,
+    tokens, trash,
 };
 use crate::errors::{forbidden, invalid};
-use crate::leader::cluster::{backups, feature_level, members};
+use crate::leader::cluster::{backups, members};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::defrag;
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -29,7 +25,6 @@ use crate::leader::replication::{availability, drain, early_repair};
 use crate::leader::sessions::session_end;
 use crate::leader::snapshots::health;
 use crate::namespace::command::{Action, Appointment, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{self, access, cluster};
 
 /// Handles one administrative request.
@@ -47,7 +42,6 @@ pub(super) async fn handle(
     // Every server answers the requests about itself. All other requests need the leader.
     let leader = match message {
         AdminRequest::Local => return Ok(AdminReply::Local(status::local(context))),
-        AdminRequest::Abilities => return Ok(AdminReply::Abilities(feature_level::abilities(context))),
         AdminRequest::Progress => return Ok(AdminReply::Progress(context.group.progress())),
         AdminRequest::GroupProgress => return Ok(AdminReply::GroupProgress(context.group.members_progress().await)),
         AdminRequest::Describe => {
@@ -57,14 +51,18 @@ pub(super) async fn handle(
         _ => current.get()?,
     };
     match message {
-        AdminRequest::Local
-        | AdminRequest::Abilities
-        | AdminRequest::Describe
-        | AdminRequest::Progress
-        | AdminRequest::GroupProgress => Err(invalid("this request should have been handled at an earlier stage")),
+        AdminRequest::Local | AdminRequest::Describe | AdminRequest::Progress | AdminRequest::GroupProgress => {
+            Err(invalid("this request should have been handled at an earlier stage"))
+        }
         AdminRequest::Status => {
             leader.second_group.check()?;
             Ok(AdminReply::Status(Box::new(status::cluster_status(context, &leader).await?)))
+        }
+        AdminRequest::Report { part_timeout_ms } => {
+            leader.second_group.check()?;
+            let part_timeout = Duration::from_millis(part_timeout_ms.into());
+            let (status, details) = status_report::gather(context, &leader, part_timeout).await?;
+            Ok(AdminReply::Report(Box::new(status), Box::new(details)))
         }
         AdminRequest::ReplaceMetadata { lost, new } => {
             tracing::warn!(
@@ -95,7 +93,6 @@ pub(super) async fn handle(
             let count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
             Ok(AdminReply::Redundancy(Box::new(count.result)))
         }
-        AdminRequest::Certificates => Ok(AdminReply::Certificates(status::certificates(context, &leader).await?)),
         AdminRequest::SlowDisks => {
             let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
             // Commands find the leader with this request or with `Status`, before they change anything.
@@ -105,7 +102,6 @@ pub(super) async fn handle(
         AdminRequest::Account => {
             Ok(AdminReply::Account(Box::new(crate::leader::space::report(context, &leader).await?)))
         }
-        AdminRequest::Space => Ok(AdminReply::Space(block_report::space(context, &leader)?)),
         AdminRequest::Check { disk, after, repair } => {
             Ok(AdminReply::Checked(Box::new(block_report::check(context, &leader, (disk, after), repair).await?)))
         }
@@ -126,7 +122,6 @@ pub(super) async fn handle(
             identities::require_records(context, &leader, incoming.request, peer).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::AccessStatus => Ok(AdminReply::AccessStatus(identities::status(context).await?)),
         AdminRequest::Revocations => {
             Ok(AdminReply::Revocations(access::revocations(&*context.fresh_view().await?).map_err(broken)?))
         }
@@ -136,7 +131,6 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::Grants => Ok(AdminReply::Grants(access_report::grants(&*context.fresh_view().await?)?)),
-        AdminRequest::Members => Ok(AdminReply::Members(members::list(context, &leader).await?)),
         AdminRequest::Availability { without } => {
             Ok(AdminReply::Availability(availability::report(context, &leader, &without).await?))
         }
@@ -145,7 +139,6 @@ pub(super) async fn handle(
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &leader).await?)),
         AdminRequest::StartRepair { servers } => {
             let servers = early_repair::start(context, &leader, &servers).await?;
             if !servers.is_empty() {
@@ -153,16 +146,12 @@ pub(super) async fn handle(
             }
             Ok(AdminReply::RepairStarted(servers))
         }
-        AdminRequest::MetadataSpace => Ok(AdminReply::MetadataSpace(leader.metadata_space.status(context))),
         AdminRequest::RefusedServers => Ok(AdminReply::RefusedServers(leader.refused.list(context.clock.monotonic()))),
         AdminRequest::ConfirmMove { name, address } => {
             tracing::info!(request = incoming.request.0, by = peer.name, %name, %address, "confirming a move");
             super::chunk_control::confirm_move(context, &leader, incoming.request, &name, address).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
-        AdminRequest::Stops => super::loss_reports::stopped_mounts(context, &leader).map(AdminReply::Stops),
-        AdminRequest::TrashRisk => Ok(AdminReply::TrashRisk(Box::new(leader.trash_risk.lock().clone()))),
         AdminRequest::Maintenance => {
             crate::leader::cluster::maintenance::list(context, &leader).await.map(AdminReply::Maintenance)
         }
@@ -179,14 +168,7 @@ pub(super) async fn handle(
             Ok(AdminReply::ClientConditions(leader.client_conditions.list(&running, now)))
         }
         AdminRequest::DiskPlaces => Ok(AdminReply::DiskPlaces(disk_places::list(context, &leader).await)),
-        AdminRequest::SharedMappings => {
-            Ok(AdminReply::SharedMappings(leader.shared_mappings.list(context.clock.monotonic())))
-        }
         AdminRequest::Workers => Ok(AdminReply::Workers(leader.workers.list(context.clock.monotonic()))),
-        AdminRequest::FailingWorkers => {
-            Ok(AdminReply::FailingWorkers(leader.workers.failing(context.clock.monotonic())))
-        }
-        AdminRequest::SnapshotHealth => Ok(AdminReply::SnapshotHealth(health::report(context, &leader).await?)),
         AdminRequest::DirectoryHealth { directory } => {
             Ok(AdminReply::DirectoryHealth(Box::new(health::report_on(context, &leader, directory).await?)))
         }
@@ -194,12 +176,9 @@ pub(super) async fn handle(
             let health = expect_transfers(context, &leader, incoming.request, peer, (path, within_s)).await?;
             Ok(AdminReply::DirectoryHealth(Box::new(health)))
         }
-        AdminRequest::SharedRanges => {
-            Ok(AdminReply::SharedRanges(defrag::status::count_shared(context, &leader).await?))
-        }
+        AdminRequest::SharedRanges => Ok(AdminReply::SharedRanges(defrag::status::count_shared(context).await?)),
         AdminRequest::Defrag { enable } => {
             if let Some(enabled) = enable {
-                context.require(Feature::Defragmentation)?;
                 tracing::info!(request = incoming.request.0, by = peer.name, enabled, "switching defragmentation");
                 context.group.propose(incoming.request, Action::SetDefrag { enabled }).await?;
             }
@@ -260,7 +239,6 @@ pub(super) async fn handle(
         }
         AdminRequest::CreateManagerToken { uses, valid_s, folder } => {
             let roles = vec![Role::Mount];
-            context.require(Feature::Quotas)?;
             let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only: false, users: (0, u32::MAX) };
             let token = tokens::create(context, &leader, incoming, wanted, Appointment::Manager).await?;
             Ok(AdminReply::Token(Box::new(token)))
@@ -318,13 +296,11 @@ pub(super) async fn handle(
         AdminRequest::Plan(change) => Ok(AdminReply::Plan(plan::answer(context, &leader, change).await?)),
         AdminRequest::Disks => Ok(AdminReply::Disks(plan::disks(context, &leader).await?)),
         AdminRequest::StoredData => Ok(AdminReply::StoredData(classes::stored_data(context, &leader).await?)),
-        AdminRequest::WaitingWork => Ok(AdminReply::WaitingWork(waiting_work::list(context, &leader))),
         AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
         AdminRequest::LabelDisks { disks, label } => {
             tracing::info!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");
             plan::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
         }
-        AdminRequest::Compression => Ok(AdminReply::Compression(classes::compression(context, &leader).await)),
         AdminRequest::VerifyShards { disk, after } => {
             Ok(AdminReply::Checked(Box::new(parity_check::verify(context, &leader, (disk, after)).await?)))
         }
@@ -332,54 +308,22 @@ pub(super) async fn handle(
             Ok(AdminReply::Checked(Box::new(parity_check::check(context, &leader, (disk, after), repair).await?)))
         }
         AdminRequest::Replicas => Ok(AdminReply::Replicas(folder_replicas::report(context, &leader).await?)),
-        AdminRequest::FeatureLevel { raise } => {
-            let status = match raise {
-                true => feature_level::raise(context, incoming.request).await?,
-                false => feature_level::status(context).await?,
-            };
-            Ok(AdminReply::FeatureLevel(status))
-        }
     }
 }
 
 /// Returns whether another metadata server may also send this request. Servers query each other's clocks and
-/// capabilities, and fetch the data for their status pages. A server that has joined with a token also adds itself to
+/// programs, and fetch the data for their status pages. A server that has joined with a token also adds itself to
 /// the group.
 fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
     match message {
         AdminRequest::Local
-        | AdminRequest::Abilities
         | AdminRequest::Describe
         | AdminRequest::Progress
         | AdminRequest::GroupProgress
         | AdminRequest::Status
-        | AdminRequest::Redundancy
-        | AdminRequest::Account
-        | AdminRequest::Certificates
-        | AdminRequest::Space
-        | AdminRequest::Compression
-        | AdminRequest::SlowDisks
+        | AdminRequest::Report { .. }
         | AdminRequest::Availability { .. }
-        | AdminRequest::Members
-        | AdminRequest::AccessStatus
-        | AdminRequest::RepairOutlook
-        | AdminRequest::RefusedServers
-        | AdminRequest::Losses
-        | AdminRequest::SharedMappings
-        | AdminRequest::Stops
-        | AdminRequest::TrashRisk
-        | AdminRequest::Maintenance
-        | AdminRequest::ClientConditions
-        | AdminRequest::MetadataSpace
-        | AdminRequest::StoredData
-        | AdminRequest::WaitingWork
-        | AdminRequest::SnapshotHealth
-        | AdminRequest::FailingWorkers
-        | AdminRequest::Snapshot(SnapshotRequest::Summary)
-        | AdminRequest::Quota(QuotaRequest::Summary)
-        | AdminRequest::Trash(TrashAdminRequest::Browsable | TrashAdminRequest::Summary)
-        | AdminRequest::Catalog(CatalogRequest::Summary)
-        | AdminRequest::Weights => true,
+        | AdminRequest::Maintenance => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,
     }

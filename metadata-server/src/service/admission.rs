@@ -38,7 +38,7 @@ const DISKS_MAX: usize = 1024;
 enum Responder {
     /// A chunk server with this incarnation.
     Server(Incarnation),
-    /// A server responds but does not identify itself. It runs an older version, or is still starting.
+    /// A server responds but does not identify itself. It may still be starting.
     Unidentified,
     /// No server of this cluster responds.
     Nobody,

@@ -16,7 +16,6 @@ use crate::leader::context::{Context, read_state};
 use crate::leader::gc::inventory;
 use crate::leader::leadership::Leader;
 use crate::leader::replication::repair;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{condemned, partition_blocks, paths};
 use crate::storage::{ReadView, StorageError};
 
@@ -27,7 +26,6 @@ const ENTRIES_PER_PAGE: usize = 200_000;
 pub(super) fn space(context: &Context, leader: &Leader) -> Result<SpaceReport, ServiceError> {
     let disks = crate::leader::space::of_blocks(context, leader)?;
     Ok(SpaceReport {
-        is_collecting: context.features()?.has(Feature::BlockGc),
         live_bytes: disks.iter().map(|disk| disk.live_bytes).sum(),
         dead_bytes: disks.iter().map(|disk| disk.dead_bytes).sum(),
         returned_bytes_per_second: leader.collection.returned_per_second(),

@@ -7,7 +7,7 @@ use cairn_proto::protocol::block_gc::MAX_DELETES;
 use cairn_proto::protocol::client_condition::MAX_UNREACHABLE;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::load::{MAX_ENTRIES, MAX_PROCESS_NAME};
-use cairn_proto::protocol::locks::LockRequest;
+use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, RenameMode};
 use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_proto::protocol::write_reserve::ReserveReport;
@@ -20,8 +20,6 @@ const MISSED_MAX: usize = 64;
 /// The maximum number of expected dentries in one mutation. An expected dentry states which directory a name refers to
 /// according to the cache of the client's kernel. A rename has two expected dentries.
 const EXPECTED_DENTRIES_MAX: usize = 16;
-/// The maximum number of metadata servers that a client may report, including former members of the group.
-const SERVERS_MAX: usize = 64;
 /// The maximum space reservation that a client can report or request. The limit is larger than any disk, but small
 /// enough that the reservations of 65,536 clients can be added up without overflow.
 const RESERVE_MAX_BYTES: u64 = 1 << 47;
@@ -42,7 +40,6 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
             at_most("recalls", recalls.len(), tunables().leases_per_message)
         }
         MetadataRequest::AwaitLock { lock, .. } => check_lock(lock),
-        MetadataRequest::Distances { others_us, .. } => at_most("servers", others_us.len(), SERVERS_MAX),
         MetadataRequest::Describe { program, .. } | MetadataRequest::Idle { program, .. } => {
             let longest = program.release.len().max(program.wire.len());
             at_most("bytes in the name of a release", longest, MAX_PROGRAM_TEXT)
@@ -62,6 +59,13 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
 
 fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
+        // These exist only so that old log entries and records can be read.
+        Mutation::Commit { .. } => Err(invalid("a commit must state the generations of its replicas")),
+        Mutation::SetLock { lock: LockRequest { owner, .. }, .. } | Mutation::RetainLocks { owner, .. }
+            if !matches!(owner.kind, LockKind::Posix | LockKind::Flock) =>
+        {
+            Err(invalid("a lock must be of the kind `Posix` or `Flock`"))
+        }
         Mutation::GiveUpExclusive { inodes } => {
             at_most("released exclusive leases", inodes.len(), tunables().leases_per_message)
         }
@@ -71,9 +75,7 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
         Mutation::SetLock { lock, .. } if lock.owner.is_retained() => Err(invalid("this lock owner is reserved")),
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
-        Mutation::Commit { extents, .. }
-        | Mutation::CommitStored { extents, .. }
-        | Mutation::CommitMerged { extents, .. } => {
+        Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. } => {
             let largest = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
             at_most("disks that lack a block", largest, MISSED_MAX)
         }
@@ -126,13 +128,13 @@ pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
 mod tests {
     use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::load::{Load, LoadSource, Process};
-    use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
+    use cairn_proto::protocol::locks::{LockOwner, LockRange};
 
     use super::*;
     use crate::namespace::test_kit::builders::STAMP;
 
     fn mutate(mutation: Mutation) -> MetadataRequest {
-        MetadataRequest::Mutate { stamp: STAMP, mutation, covered: Vec::new(), taken_for: Vec::new() }
+        MetadataRequest::Mutate { user: None, stamp: STAMP, mutation, covered: Vec::new(), taken_for: Vec::new() }
     }
 
     #[test]

@@ -6,14 +6,12 @@ use std::sync::Arc;
 
 use cairn_admin::may_stop;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
-use cairn_proto::ids::{ChunkNodeId, DiskId, RequestId, TableEpoch};
-use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::ids::{ChunkNodeId, DiskId, RequestId};
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
-use cairn_proto::protocol::{ServiceError, WireVersion};
 
-use super::tables::Form;
-use super::{admission, compat, heartbeats, status, tables};
+use super::{admission, heartbeats, status, tables};
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::cluster::maintenance;
@@ -30,18 +28,12 @@ pub(super) async fn handle(
     incoming: &Incoming,
 ) -> Result<Answer, ServiceError> {
     let leader = current.get()?;
-    compat::v3::check_pools(context, incoming.version)?;
     let reply = match incoming.message::<ChunkControlRequest>()? {
-        ChunkControlRequest::TableChanges { known } => {
-            return tables::for_chunk_server(context, &leader, known, Form::Changes).await;
-        }
-        ChunkControlRequest::WholeTable { known } if incoming.version >= WireVersion::V4 => {
-            return tables::for_chunk_server(context, &leader, known, Form::Whole).await;
-        }
+        ChunkControlRequest::Table { known } => return tables::for_chunk_server(context, &leader, known).await,
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
         }
-        ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat } => {
+        ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat } => {
             heartbeats::handle(context, &leader, peer, incoming.request, address, sync_micros, heartbeat).await
         }
         ChunkControlRequest::MayRemoveDisk(uuid) => {
@@ -50,23 +42,6 @@ pub(super) async fn handle(
         }
         ChunkControlRequest::MetadataFloors => Ok(ChunkControlReply::MetadataFloors(leader.metadata_space.floors())),
         ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
-        ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
-            Some(table) => {
-                // A class may have been set since the first check.
-                compat::v3::check_pools(context, incoming.version)?;
-                ChunkControlReply::WholeTable(Box::new(table.into()))
-            }
-            None => ChunkControlReply::Table(None),
-        }),
-        ChunkControlRequest::Heartbeat(heartbeat) => {
-            heartbeats::record(context, &leader, peer, incoming.request, heartbeat)
-                .await
-                .map(compat::v1::heartbeat_reply)
-        }
-        ChunkControlRequest::PartitionTable { known } => {
-            table(context, &leader, known).map(compat::v1::chunk_table_reply)
-        }
-        ChunkControlRequest::Revocations => compat::v2::revocations_reply(context),
     };
     Answer::message(&reply?)
 }
@@ -85,12 +60,6 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
         Some(availability::report(context, leader, &own).await?)
     };
     Ok(ChunkControlReply::WithoutSender { replicas: status.replicas, availability })
-}
-
-fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
-    let Some(mut table) = tables::newer(context, known)? else { return Ok(None) };
-    table.disks.extend(tables::spare_disks(leader, &table, 0));
-    Ok(Some(table))
 }
 
 async fn register(

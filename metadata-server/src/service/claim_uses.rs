@@ -9,7 +9,6 @@ use cairn_proto::tunables::tunables;
 use crate::leader::context::{Context, broken};
 use crate::namespace::claims;
 use crate::namespace::command::{Action, Use};
-use crate::namespace::feature_level::Feature;
 use crate::storage::ReadView;
 
 /// Records uses in the claims of other sessions. Returns whether any was new. Those sessions may then have stored their
@@ -21,7 +20,7 @@ pub(super) async fn record(
     uses: Vec<(InodeId, Use)>,
 ) -> Result<bool, ServiceError> {
     let new = claims::unrecorded(view, session, uses).map_err(broken)?;
-    if new.is_empty() || !context.features()?.has(Feature::DetailedClaims) {
+    if new.is_empty() {
         return Ok(false);
     }
     for uses in new.chunks(tunables().leases_per_message) {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_net::compat::if_supported;
 use cairn_net::transport::ask;
 use cairn_proto::ids::{DiskId, PoolId};
 use cairn_proto::pools::DiskLabel;
@@ -98,10 +97,10 @@ pub(super) async fn compression(context: &Context, leader: &Leader) -> Compressi
     let (pace, message) = (leader.chunk_servers.pace(), &message);
     let answers = join_all(up.map(|server| async move {
         pace.await_turn(server.record.node).await;
-        if_supported(ask(&*context.transport, server.record.address, COMPRESSION_TIMEOUT, message).await)
+        ask(&*context.transport, server.record.address, COMPRESSION_TIMEOUT, message).await
     }));
     let answers: Result<Vec<_>, _> = answers.await.into_iter().collect();
-    answers.unwrap_or_default().into_iter().flatten().fold(Compression::default(), |sum, one| Compression {
+    answers.unwrap_or_default().into_iter().fold(Compression::default(), |sum, one| Compression {
         stored_bytes: sum.stored_bytes + one.stored_bytes,
         saved_bytes: sum.saved_bytes + one.saved_bytes,
     })

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cairn_proto::ids::SessionId;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{LeaseRecall, RecallScope, SessionEvent};
-use cairn_proto::protocol::{ServiceError, WireVersion};
 
 use super::{scope, sessions};
 use crate::leader::context::Context;
@@ -15,7 +15,7 @@ use crate::leader::leadership::Leader;
 pub(super) async fn poll(
     context: &Context,
     leader: &Leader,
-    (certificate, grant, version): (&str, Grant, WireVersion),
+    (certificate, grant): (&str, Grant),
     session: SessionId,
     wait: Duration,
 ) -> Result<Vec<SessionEvent>, ServiceError> {
@@ -34,19 +34,15 @@ pub(super) async fn poll(
         matches!(recall.scope, RecallScope::Entries(_))
             && !scope::may_list(context, leader, (session, grant), recall.inode)
     };
-    let for_client = |recall: &LeaseRecall| match version >= WireVersion::V6 && !hides_names(recall) {
-        true => recall.clone(),
-        false => LeaseRecall { scope: RecallScope::Everything, ..recall.clone() },
+    let for_client = |recall: &LeaseRecall| match hides_names(recall) {
+        true => LeaseRecall { scope: RecallScope::Everything, ..recall.clone() },
+        false => recall.clone(),
     };
     events.extend(recalls.iter().map(for_client).map(SessionEvent::Recall));
     if !leader.load.covers(certificate, now()) {
         return Ok(events);
     }
     leader.load.recalled(session, recalls.iter().map(|recall| recall.inode), now());
-    if version >= WireVersion::V4 {
-        events.push(SessionEvent::MeasureLoad);
-    } else {
-        leader.load.report(session, None, now());
-    }
+    events.push(SessionEvent::MeasureLoad);
     Ok(events)
 }

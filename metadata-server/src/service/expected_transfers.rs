@@ -13,7 +13,6 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::leader::snapshots::health;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 
 /// Sets or ends the expectation of transfers into a directory, and returns the directory's new state.
 pub(super) async fn expect_transfers(
@@ -23,7 +22,6 @@ pub(super) async fn expect_transfers(
     peer: &PeerIdentity,
     (path, within_s): (Vec<u8>, Option<u64>),
 ) -> Result<DirectoryHealth, ServiceError> {
-    context.require(Feature::BackupRecords)?;
     if within_s == Some(0) {
         return Err(invalid("the time within which transfers are expected must be at least 1 s"));
     }

@@ -11,7 +11,6 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
 use cairn_proto::storage_class::StorageClass;
 
-use super::compat;
 use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
@@ -19,7 +18,6 @@ use crate::leader::planner;
 use crate::leader::replication::drain;
 use crate::leader::replication::pool_use::{PoolUse, root_class};
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, folder_pools, waiting_blocks};
 use crate::storage::{ReadView, StorageError};
 
@@ -60,7 +58,6 @@ pub(super) async fn class_action(
     class: Option<StorageClass>,
 ) -> Result<Action, ServiceError> {
     let (new_kind, default) = (class.filter(|class| class.pool.needs_classes()), leader.cluster.replicas);
-    context.require(new_kind.map_or(Feature::DirectoryPools, |_| Feature::StorageClasses))?;
     if !class.is_none_or(StorageClass::is_valid) {
         return Err(invalid("the storage class is not valid: a delay needs an erasure code or a disk label"));
     }
@@ -73,10 +70,6 @@ pub(super) async fn class_action(
     }
     if let Some(class) = class.filter(|class| class.last_pool(default) != PoolId::DEFAULT) {
         check_disks(context, leader, class)?;
-        match new_kind {
-            Some(_) => compat::v3::check_absent(context, leader).await?,
-            None => compat::v1::check_absent(context, leader).await?,
-        }
     } else if (class.is_some() || folder == InodeId::ROOT) && !PoolUse::now(context).await?.contains(PoolId::DEFAULT) {
         // While the default pool was unused, drains may have left it too few servers.
         check_disks(context, leader, StorageClass::with_replicas(default))?;

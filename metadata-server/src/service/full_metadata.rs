@@ -2,7 +2,7 @@
 //!
 //! A refusal must use up the mutation's stamp, because an earlier attempt may have been applied or may still be. The
 //! leader therefore proposes an empty batch with that stamp, as a client does to withdraw a mutation. The request slot
-//! then remembers one result for all attempts, and servers of earlier releases can apply the entry.
+//! then remembers one result for all attempts.
 
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::SessionId;
@@ -13,7 +13,6 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::kept::{is_kept, is_name_kept};
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
@@ -27,7 +26,6 @@ pub(super) fn refusal(
     mutation: &Mutation,
 ) -> Result<Option<Action>, ServiceError> {
     let is_refused = leader.metadata_space.level(context) == Level::Full
-        && context.features()?.has(Feature::OperationLog)
         && adds_data(&*context.group.view(), leader, stamp.session, mutation).map_err(broken)?;
     Ok(is_refused.then(|| Action::Mutate {
         stamp,

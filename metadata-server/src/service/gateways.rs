@@ -19,7 +19,6 @@ use crate::errors::{forbidden, invalid};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Appointment, CatalogChange, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, catalog};
 
 /// The reason for a failure after a path was resolved.
@@ -39,9 +38,6 @@ pub(super) async fn serve(
         return Err(forbidden(reason));
     };
     let change = match message {
-        GatewayRequest::Fetch { keys, buckets } => {
-            return read_state(move || catalog::fetch(&*view, &grant, keys, buckets)).await.map(Ok);
-        }
         GatewayRequest::FetchAll { keys, buckets } => {
             let (keys, buckets) = read_state(move || catalog::fetch_all(&*view, &grant, keys, buckets)).await?;
             return Ok(Ok(GatewayReply::WholeCatalog { keys, buckets }));
@@ -54,14 +50,11 @@ pub(super) async fn serve(
             let time = read_state(move || catalog::last_move(&*view, &grant, directory, &path)).await?;
             return Ok(time.map(GatewayReply::LastMove));
         }
-        GatewayRequest::AddBucket { name, directory } => new_bucket(context, name, directory, grant.folder, None)?,
         GatewayRequest::CreateBucket { name, directory, key } => {
+            check_bucket_name(&name).map_err(invalid)?;
             let key = read_state(move || catalog::key_name_within(&*view, &grant, &key)).await?;
             let Some(key) = key else { return Ok(Err(FsError::AccessDenied)) };
-            new_bucket(context, name, directory, grant.folder, Some(key))?
-        }
-        GatewayRequest::SetLifecycle { .. } if !context.features()?.has(Feature::BucketSettings) => {
-            return Ok(Err(FsError::NotSupported));
+            CatalogChange::CreateBucket { name, directory, within: grant.folder, key: Some(key) }
         }
         GatewayRequest::SetLifecycle { directory, lifecycle: None } => {
             CatalogChange::SetLifecycle { directory, within: grant.folder, lifecycle: None }
@@ -77,22 +70,6 @@ pub(super) async fn serve(
         }
     };
     Ok(propose(context, peer, request, change).await?.map(|()| GatewayReply::Done))
-}
-
-/// Returns the change that adds a bucket for a gateway, at the cluster's feature level.
-fn new_bucket(
-    context: &Context,
-    name: String,
-    directory: InodeId,
-    within: InodeId,
-    key: Option<String>,
-) -> Result<CatalogChange, ServiceError> {
-    check_bucket_name(&name).map_err(invalid)?;
-    Ok(if context.features()?.has(Feature::BucketSettings) {
-        CatalogChange::CreateBucket { name, directory, within, key }
-    } else {
-        CatalogChange::AddBucket { name, directory, within }
-    })
 }
 
 fn check_key(name: &str, credentials: &Credentials, user: &KeyUser) -> Result<(), ServiceError> {
@@ -139,17 +116,8 @@ pub(super) async fn administer(
     incoming: &Incoming,
     message: CatalogRequest,
 ) -> Result<CatalogReply, ServiceError> {
-    if message != CatalogRequest::Summary {
-        context.require(Feature::Objects)?;
-    }
     let change = match message {
-        CatalogRequest::CreateKey { name, credentials, user, folder } => {
-            check_key(&name, &credentials, &user)?;
-            let folder = resolve_directory(context, leader, &folder).await?;
-            CatalogChange::CreateKey { name, key: AccessKey { credentials, user, folder } }
-        }
-        CatalogRequest::CreateKeyWith { name, credentials, user, folder, creation } => {
-            context.require(Feature::BucketSettings)?;
+        CatalogRequest::CreateKey { name, credentials, user, folder, creation } => {
             check_key(&name, &credentials, &user)?;
             if let BucketCreation::WithExpiry { day_s } = creation {
                 check_day(day_s)?;
@@ -158,12 +126,10 @@ pub(super) async fn administer(
             CatalogChange::CreateKeyWith { name, key: AccessKey { credentials, user, folder }, creation }
         }
         CatalogRequest::SetAnonymous { bucket, anonymous } => {
-            context.require(Feature::BucketSettings)?;
             anonymous.as_ref().map_or(Ok(()), check_anonymous)?;
             CatalogChange::SetAnonymous { bucket, anonymous }
         }
         CatalogRequest::SetExpiry { bucket, day_s } => {
-            context.require(Feature::BucketSettings)?;
             day_s.map_or(Ok(()), check_day)?;
             CatalogChange::SetExpiry { bucket, day_s }
         }
@@ -229,10 +195,10 @@ async fn propose(
 /// Tells an administrator why a change has failed.
 fn explain(change: &CatalogChange, error: FsError) -> String {
     match (change, error) {
-        (CatalogChange::CreateKey { name, .. } | CatalogChange::CreateKeyWith { name, .. }, FsError::Exists) => {
+        (CatalogChange::CreateKeyWith { name, .. }, FsError::Exists) => {
             format!("the access key {name} exists; choose another name, or remove that key first")
         }
-        (CatalogChange::CreateKey { .. } | CatalogChange::CreateKeyWith { .. }, FsError::NoSpace) => {
+        (CatalogChange::CreateKeyWith { .. }, FsError::NoSpace) => {
             format!("the cluster has {MAX_ACCESS_KEYS} access keys, which is the limit; remove an unused key")
         }
         (CatalogChange::RemoveKey { name }, FsError::NotFound) => {

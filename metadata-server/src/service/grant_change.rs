@@ -20,7 +20,6 @@ use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::{deadline_missed, recall_all};
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, claims, cluster};
 
 /// The time that clients have to store their changes. It is shorter than the timeout of `cairnctl`.
@@ -42,7 +41,6 @@ pub(super) async fn change(
     tracing::warn!(request = request.0, by = by.name, certificate, ?grant, "changing the grant of a certificate");
     let old = access::grant_of(&*context.fresh_view().await?, &certificate).map_err(broken)?;
     if let Some(grant) = grant.filter(|new| access::is_extension(old, new))
-        && context.features()?.has(Feature::ExtendedGrants)
         && record(context, leader, request, Action::ExtendGrant { certificate: certificate.clone(), grant }).await?
     {
         return access_lists::refresh(context, true).await.map(drop);

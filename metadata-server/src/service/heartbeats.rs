@@ -3,24 +3,14 @@
 use std::net::SocketAddr;
 
 use cairn_net::transport::PeerIdentity;
-use cairn_proto::ids::{DiskId, RequestId, TableEpoch};
+use cairn_proto::ids::{DiskId, RequestId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, Heartbeat, RepairTask};
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::repair;
-use crate::namespace::{access, cluster};
-
-/// What a chunk server must do after a heartbeat.
-pub(super) struct Instructions {
-    /// The epoch of the newest partition table.
-    pub(super) table: TableEpoch,
-    /// The replicas to repair.
-    pub(super) tasks: Vec<RepairTask>,
-    /// Whether the server must register again.
-    pub(super) register: bool,
-}
+use crate::namespace::cluster;
 
 /// Handles a heartbeat from the chunk server at `address`.
 pub(super) async fn handle(
@@ -36,31 +26,30 @@ pub(super) async fn handle(
     if leader.chunk_servers.has_other_address(node, address) {
         // A server at another address has taken over the sender's identity, so the heartbeat is ignored.
         let (table, tasks, servers) = (heartbeat.table, Vec::new(), Vec::new());
-        return Ok(ChunkControlReply::HeardFrom { table, tasks, register: true, revocations: 0, servers });
+        return Ok(ChunkControlReply::Heard { table, tasks, register: true, servers });
     }
-    let recorded = record(context, leader, peer, request, heartbeat).await;
+    let table = cluster::table_epoch(&*context.group.view()).map_err(broken)?;
+    leader.second_group.check_disks(table, &peer.name, &heartbeat.disks)?;
+    let tasks = record(context, leader, peer, request, heartbeat).await;
     leader.chunk_servers.record_sync_latencies(node, sync_micros);
-    let revocations = access::revocation_count(&*context.group.view()).map_err(broken)?;
-    let Instructions { table, tasks, register } = recorded?;
-    Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations, servers: context.group.addresses() })
+    let (register, tasks) = tasks?.map_or((true, Vec::new()), |tasks| (false, tasks));
+    Ok(ChunkControlReply::Heard { table, tasks, register, servers: context.group.addresses() })
 }
 
 /// Records the contents of a heartbeat: the state of the disks, the damaged replicas and the repaired replicas.
-pub(super) async fn record(
+/// Returns the replicas to repair, or `None` if the server must register again.
+async fn record(
     context: &Context,
     leader: &Leader,
     peer: &PeerIdentity,
     request: RequestId,
     heartbeat: Heartbeat,
-) -> Result<Instructions, ServiceError> {
-    let table = cluster::table_epoch(&*context.group.view()).map_err(broken)?;
-    let unknown = Instructions { table, tasks: Vec::new(), register: true };
+) -> Result<Option<Vec<RepairTask>>, ServiceError> {
     let Heartbeat { node, incarnation, disks, damaged, repaired, .. } = heartbeat;
-    leader.second_group.check_disks(table, &peer.name, &disks)?;
     if !leader.chunk_servers.is_named(node, &peer.name)
         || !leader.chunk_servers.report(node, incarnation, disks, context.clock.monotonic())
     {
-        return Ok(unknown);
+        return Ok(None);
     }
     let own = leader.chunk_servers.disks_of(node);
     let mine = |list: Vec<_>| list.into_iter().filter(|(_, disk)| own.contains(disk)).collect::<Vec<_>>();
@@ -75,6 +64,5 @@ pub(super) async fn record(
     if !repaired.is_empty() {
         repair::record_reported(context, leader, request, mine(repaired)).await?;
     }
-    let tasks = repair::tasks(context, leader, &own)?;
-    Ok(Instructions { table, tasks, register: false })
+    repair::tasks(context, leader, &own).map(Some)
 }

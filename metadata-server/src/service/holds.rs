@@ -21,7 +21,6 @@ use crate::errors::{forbidden, invalid, unavailable};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::{ancestry, holds};
 use crate::storage::{ReadView, StorageError};
@@ -155,10 +154,6 @@ async fn place(
     session: Option<SessionId>,
     new: NewHolds,
 ) -> Result<HoldReply, ServiceError> {
-    // An older member of the group could not decode the command.
-    if !context.features()?.has(Feature::Holds) {
-        return Ok(HoldReply::Refused(HoldError::Unsupported));
-    }
     match (context.group.propose(request, Action::PlaceHolds { holder, session, new }).await?, session) {
         (Outcome::Holds(result), _) => Ok(result.map_or_else(HoldReply::Refused, |()| HoldReply::Done)),
         (Outcome::NotApplicable, Some(session)) => Err(ServiceError::SessionEnded { session }),
@@ -172,13 +167,11 @@ async fn release(
     peer: &PeerIdentity,
     holds: Vec<HoldId>,
 ) -> Result<HoldReply, ServiceError> {
-    if context.features()?.has(Feature::Holds) {
-        for HoldId { snapshot, holder, tag, .. } in &holds {
-            let holder = &holder.name;
-            tracing::info!(request = request.0, by = peer.name, %snapshot, holder, tag, "releasing a hold");
-        }
-        context.group.propose(request, Action::ReleaseHolds { holds }).await?;
+    for HoldId { snapshot, holder, tag, .. } in &holds {
+        let holder = &holder.name;
+        tracing::info!(request = request.0, by = peer.name, %snapshot, holder, tag, "releasing a hold");
     }
+    context.group.propose(request, Action::ReleaseHolds { holds }).await?;
     Ok(HoldReply::Done)
 }
 

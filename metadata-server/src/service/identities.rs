@@ -16,7 +16,6 @@ use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, cluster};
 
 /// Returns a page of the access list for an administrator.
@@ -55,7 +54,6 @@ pub(super) async fn revoke(
     by: &PeerIdentity,
     mut revocation: Revocation,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::AccessControl)?;
     check(revocation.role, &revocation.name)?;
     let (role, name) = (revocation.role, revocation.name.clone());
     if (role, &name) == (by.role, &by.name) {
@@ -86,7 +84,6 @@ pub(super) async fn admit(
     by: &PeerIdentity,
     (key, has_joined): (NamedKey, bool),
 ) -> Result<(), ServiceError> {
-    context.require(Feature::KeyRecords)?;
     check(key.role, &key.name)?;
     let changing = leader.keys.lock().await;
     let mut list = access_lists::current(context).await?.whole;
@@ -114,7 +111,6 @@ pub(super) async fn require_records(
     request: RequestId,
     by: &PeerIdentity,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::KeyRecords)?;
     let changing = leader.keys.lock().await;
     key_records::record_seen(context, &changing, None).await?;
     tracing::warn!(request = request.0, by = by.name, "requiring all keys to be recorded");

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_net::transport::Incoming;
+use cairn_net::transport::{Answer, Incoming};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
 use cairn_proto::codec;
 use cairn_proto::ids::{Incarnation, MetadataNodeId, RequestId};
-use cairn_proto::protocol::admin::MetadataMember;
-use cairn_proto::protocol::{Service, WireVersion};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
+use cairn_proto::protocol::{Service, ServiceError};
 use cairn_runtime::boxed;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::router::MetadataService;
+use super::status;
 use crate::leader::options::ServiceOptions;
 use crate::raft::memory_log::{LogDisk, MemoryLog};
 use crate::raft::state_store::StateStore;
@@ -30,11 +31,22 @@ pub fn member(number: u64, address: SocketAddr) -> MetadataMember {
     MetadataMember { node: MetadataNodeId(number), incarnation, name: format!("meta{number}"), address }
 }
 
-/// Returns a message as a server receives it from a peer of the newest release.
+/// Returns a message as a server receives it.
 pub fn incoming(service: Service, timeout: Duration, message: &impl Serialize) -> Incoming {
     let header = codec::encode(message).expect("a test's message can be encoded").into();
-    let (request, version, payload) = (RequestId::random(), WireVersion::ALL[0], Default::default());
-    Incoming { service, request, timeout, from: None, certificate: None, version, header, payload }
+    let (request, payload) = (RequestId::random(), Default::default());
+    Incoming { service, request, timeout, from: None, certificate: None, header, payload }
+}
+
+/// Answers `AdminRequest::Local` for a group that has no service, because its members need each other's time. Returns
+/// `None` for other requests.
+pub fn tell_time(
+    group: &MetadataGroup,
+    clock: &dyn Clock,
+    incoming: &Incoming,
+) -> Option<Result<Answer, ServiceError>> {
+    let is_asked = incoming.service == Service::Admin && matches!(incoming.message(), Ok(AdminRequest::Local));
+    is_asked.then(|| Answer::message(&AdminReply::Local(status::of_member(group, clock))))
 }
 
 /// The storage of a server, which outlives its runs.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use cairn_net::identity::{AccessList, ShownCertificate, key_id};
+use cairn_net::identity::{AccessList, key_id};
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::Grant;
@@ -16,7 +16,6 @@ use cairn_runtime::config::check_name;
 
 use super::{access_distribution, identities, tokens};
 use crate::errors::{forbidden, invalid, unavailable};
-use crate::leader::access::key_changes::Changing;
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -35,9 +34,8 @@ pub(super) async fn handle(
     incoming: &Incoming,
 ) -> Result<JoiningReply, ServiceError> {
     match incoming.message::<JoiningRequest>()? {
-        JoiningRequest::AccessList { known, from, wait_ms } => {
-            let wait = Duration::from_millis(wait_ms.into()).min(incoming.timeout);
-            access_distribution::page(context, current, peer, (known, from), wait).await.map(JoiningReply::AccessList)
+        JoiningRequest::AccessList { known, from } => {
+            access_distribution::page(context, current, peer, (known, from)).await.map(JoiningReply::AccessList)
         }
         JoiningRequest::AccessChanges { known, wait_ms } => {
             let (leader, wait) = (current.get()?, Duration::from_millis(wait_ms.into()).min(incoming.timeout));
@@ -80,13 +78,8 @@ async fn renew(
     let changing = leader.keys.lock().await;
     let list = access_lists::current(context).await?.whole;
     list.admit(shown).map_err(|why| forbidden(format!("cannot renew the certificate: {why}")))?;
-    if key_records::are_recorded(&list) {
-        if !list.has_record(&shown.key) {
-            key_records::record(context, &changing, incoming.request, &list, vec![shown.key.clone()], None).await?;
-        }
-    } else if list.admit(&ShownCertificate { is_delegated: true, ..(**shown).clone() }).is_err() {
-        let reason = "renewing this certificate requires feature level 6; run `cairnctl feature-level --raise`";
-        return Err(invalid(reason));
+    if !list.has_record(&shown.key) {
+        key_records::record(context, &changing, incoming.request, &list, vec![shown.key.clone()], None).await?;
     }
     tracing::info!(
         request = incoming.request.0,
@@ -135,7 +128,9 @@ async fn join(
         request = incoming.request.0, token = %secret.id(), ?keys, from = ?incoming.from,
         "a machine is joining"
     );
-    use_token(context, &changing, incoming, &list, keys, secret).await?;
+    if !key_records::record(context, &changing, incoming.request, &list, keys, Some(secret.id())).await? {
+        return Err(used_up());
+    }
     leader.access.forget_grants();
     let metadata_server = match new_member {
         None => None,
@@ -149,27 +144,6 @@ async fn join(
     };
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
     Ok(Joined { authorities: own.trusted_pem(), certificates, metadata, metadata_server })
-}
-
-/// Consumes one use of the token, and records the keys if the feature level supports key records.
-async fn use_token(
-    context: &Context,
-    changing: &Changing<'_>,
-    incoming: &Incoming,
-    list: &AccessList,
-    keys: Vec<NamedKey>,
-    secret: &TokenSecret,
-) -> Result<(), ServiceError> {
-    let token = secret.id();
-    let was_usable = if key_records::are_recorded(list) {
-        key_records::record(context, changing, incoming.request, list, keys, Some(token)).await?
-    } else {
-        let mounts = keys.into_iter().filter(|key| key.role == Role::Mount).map(|key| key.name).collect();
-        let outcome = context.group.propose(incoming.request, Action::UseToken { token, mounts }).await?;
-        access_lists::refresh(context, true).await?;
-        outcome == Outcome::Done
-    };
-    if was_usable { Ok(()) } else { Err(used_up()) }
 }
 
 /// Returns true if this token must not add another metadata server. The number of servers is limited because each new
@@ -199,7 +173,6 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
     );
     let is_known = identities::known_names(context, list)?.contains(&(role, name.to_owned()));
     let is_taken = match role {
-        _ if is_revoked && !key_records::are_recorded(list) => true,
         Role::Metadata => context.group.status().members.iter().any(|known| known.member.name == name),
         // The name of a chunk server that is not in the cluster may be reused. Joining revokes the earlier keys with
         // that name.
@@ -213,7 +186,6 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
     let role = role.as_str();
     let replace = match new.role {
         Role::Metadata => format!("remove the old server first with `cairnctl node remove {name}`"),
-        _ if !key_records::are_recorded(list) => "raise the feature level and revoke the old certificate".to_owned(),
         _ => format!("revoke the old certificate first with `cairnctl certificate revoke --role {role} --name {name}`"),
     };
     Err(invalid(format!(

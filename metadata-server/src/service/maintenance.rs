@@ -15,7 +15,6 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::leader::replication::availability;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 
 /// The number of checks after which a request gives up because other maintenances keep beginning.
 const ATTEMPTS: usize = 8;
@@ -28,7 +27,6 @@ pub(super) async fn begin(
     servers: Vec<String>,
     for_s: u64,
 ) -> Result<Vec<String>, ServiceError> {
-    context.require(Feature::Maintenance)?;
     leader.second_group.check()?;
     if !(1..=MAX_MAINTENANCE_S).contains(&for_s) {
         return Err(invalid(format!("a maintenance lasts from 1 to {MAX_MAINTENANCE_S} seconds")));
@@ -70,7 +68,6 @@ pub(super) async fn end(
     (request, by): (RequestId, &PeerIdentity),
     servers: Vec<String>,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::Maintenance)?;
     tracing::info!(request = request.0, by = by.name, ?servers, "ending the maintenance of servers");
     context.group.propose(request, Action::SetMaintenance { servers, for_s: 0, counted: Vec::new() }).await.map(drop)
 }

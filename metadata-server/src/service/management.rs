@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
-use cairn_proto::protocol::snapshots::check_name;
+use cairn_proto::protocol::snapshots::{check_name, check_new_name};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
@@ -16,7 +16,6 @@ use crate::errors::{forbidden, invalid};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::{access, ancestry};
 
@@ -34,7 +33,7 @@ pub(super) async fn handle(
     let manager = Some(granted);
     match message {
         ManageRequest::CreateSnapshot { directory, name, uuid } => {
-            snapshot_admin::check_creation(incoming, &name, uuid)?;
+            check_new_name(&name, uuid).map_err(invalid)?;
             // A manager must not recall leases outside its directory.
             if read_state(move || ancestry::is_managed_by(&*view, directory, manager)).await? {
                 snapshot_admin::flush(context, leader, Instant::now() + incoming.timeout, directory).await?;
@@ -97,7 +96,6 @@ pub(super) async fn appoint(
     by: &PeerIdentity,
     certificate: String,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::Quotas)?;
     tracing::warn!(request = request.0, by = by.name, certificate, "making a certificate a manager");
     match context.group.propose(request, Action::AppointManager { certificate }).await? {
         Outcome::Done => Ok(()),

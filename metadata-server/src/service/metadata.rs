@@ -6,10 +6,8 @@ use std::time::Duration;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
-use cairn_proto::protocol::metadata::{
-    MetadataReply, MetadataRequest, Mutation, Query, QueryResult, RenameMode, wake_ticket,
-};
-use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::rooted_ids::with_root;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names::{CLIENT_REQUESTS, LOAD_REPORTS};
@@ -21,10 +19,9 @@ use super::mutations::{self, MutationRequest};
 use super::queries::{self, QueryRequest};
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
-use super::tables::{self, Form};
 use super::{
-    checks, compat, events, folder_replicas, gateways, holds, lock_releases, lock_wait, loss_reports, management,
-    moved_directories, operation_log, restores, resumption, scope, trash, turns,
+    checks, events, folder_replicas, gateways, holds, lock_releases, lock_wait, loss_reports, management,
+    moved_directories, operation_log, restores, resumption, scope, tables, trash, turns,
 };
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, require_session};
@@ -32,9 +29,7 @@ use crate::leader::large_batches;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
 use crate::leader::sessions::mutation_fence::WaitLimit;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::usage::reports;
-use crate::raft::callers::CallerReport;
 
 /// The maximum duration of a long poll, in milliseconds.
 const MAX_POLL_MS: u32 = 30_000;
@@ -51,20 +46,14 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
-    match message {
-        MetadataRequest::TableChanges { known } => {
-            return tables::for_client(context, &leader, known, Form::Changes).await;
-        }
-        MetadataRequest::WholeTable { known } if incoming.version >= WireVersion::V4 => {
-            return tables::for_client(context, &leader, known, Form::Whole).await;
-        }
-        _ => {}
+    if let MetadataRequest::Table { known } = message {
+        return tables::for_client(context, &leader, known).await;
     }
     // If a request has to wait for other clients and cannot be parked, the leader lets it wait until the requesting
     // client has timed out. An earlier error response would make the requesting client search for another leader.
     let deadline = Instant::now() + incoming.timeout;
-    let wait_limit = match message.session().filter(|_| incoming.version >= WireVersion::V4 && may_park(&message)) {
-        Some(session) => WaitLimit::or_parked(&leader, deadline, (session, wake_ticket(incoming.request))),
+    let wait_limit = match message.session().filter(|_| may_park(&message)) {
+        Some(session) => WaitLimit::or_parked(&leader, deadline, (session, incoming.request)),
         None => WaitLimit::until(deadline),
     };
     let large_batch = large_batches::stamp_of(&message);
@@ -87,9 +76,7 @@ pub(super) async fn handle(
 fn may_park(message: &MetadataRequest) -> bool {
     match message {
         MetadataRequest::Query { .. } => true,
-        MetadataRequest::Mutate { mutation, .. } | MetadataRequest::MutateFor { mutation, .. } => {
-            !matches!(mutation, Mutation::Batch { .. })
-        }
+        MetadataRequest::Mutate { mutation, .. } => !matches!(mutation, Mutation::Batch { .. }),
         _ => false,
     }
 }
@@ -100,10 +87,8 @@ async fn serve(
     (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
     wait_limit: &WaitLimit,
-    message: MetadataRequest,
+    mut message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
-    let (mut message, user) = message.without_turn().without_user();
-    let session = message.session();
     let kind = match message {
         MetadataRequest::Query { .. } | MetadataRequest::QueryAt { .. } => "query",
         MetadataRequest::Mutate { .. } => "mutation",
@@ -113,21 +98,12 @@ async fn serve(
     checks::check(&message)?;
     let admission = scope::admit(context, leader, wait_limit, (&peer.name, grant), &mut message).await?;
     moved_directories::flush_holders(context, leader, wait_limit, &message).await?;
-    let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, user, message).await?;
+    let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, message).await?;
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
         (statfs.total_bytes, statfs.free_bytes) = crate::leader::space::for_clients(context, leader).await?;
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
     }
-    if incoming.version < WireVersion::V3 {
-        compat::v2::translate_quota_error(&mut reply);
-    }
-    if incoming.version < WireVersion::V5 {
-        compat::v4::hide_watch_snapshots(&mut reply);
-    }
     scope::limit_reply(context, &admission, &mut reply)?;
-    if let Some(session) = session.filter(|_| incoming.version < WireVersion::V4) {
-        compat::v3::end_session_on_conflict(context, leader, incoming.request, session, &reply).await?;
-    }
     Ok(reply)
 }
 
@@ -137,14 +113,12 @@ async fn answer(
     (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
     wait_limit: &WaitLimit,
-    user: Option<u32>,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
     match message {
         MetadataRequest::OpenSession { client } => {
-            compat::v3::check_pools(context, incoming.version)?;
             let reply = sessions::open(context, leader, request, peer, client).await?;
             if let MetadataReply::Session { session, .. } = &reply {
                 leader.access.record_address(*session, incoming.from);
@@ -171,46 +145,9 @@ async fn answer(
         MetadataRequest::CloseSession { session, epoch } => {
             sessions::close(context, leader, request, session, epoch).await
         }
-        MetadataRequest::Mutate { stamp, mutation, covered, taken_for } => {
+        MetadataRequest::Mutate { user, stamp, mutation, covered, taken_for } => {
             leader.sessions.renew_if_known(stamp.session, received);
-            if matches!(
-                mutation,
-                Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. }
-            ) {
-                operation_log::check(context, &mutation).await?;
-            }
-            if matches!(mutation, Mutation::AccessedStrictly { .. }) {
-                context.require(Feature::StrictAccessTimes)?;
-            }
-            if matches!(mutation, Mutation::CopyFromSnapshot { .. }) {
-                context.require(Feature::Snapshots)?;
-            }
-            if matches!(mutation, Mutation::RetainFile { .. }) {
-                context.require(Feature::RetainedFiles)?;
-            }
-            if matches!(mutation, Mutation::CommitMerged { .. }) {
-                context.require(Feature::MergedCommits)?;
-            }
-            if matches!(mutation, Mutation::CopyFromTrash { .. }) {
-                context.require(Feature::Trash)?;
-            }
-            if matches!(mutation, Mutation::Publish(_) | Mutation::RemoveIf { .. }) {
-                context.require(Feature::Objects)?;
-            }
-            if matches!(mutation, Mutation::PublishFile { .. } | Mutation::ChangeMode { .. }) {
-                context.require(Feature::KeptPermissions)?;
-            }
-            if matches!(mutation, Mutation::Rename { mode: RenameMode::Whiteout { .. }, .. }) {
-                context.require(Feature::Whiteouts)?;
-            }
-            let mutation = match mutation {
-                Mutation::RetainLocks { .. } if !context.features()?.has(Feature::DetailedClaims) => {
-                    mutation.without_retention()
-                }
-                other => other,
-            };
-            let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
-            let mutation = compat::v1::translate_commit(context, mutation).await?;
+            operation_log::observe_times(context, &mutation).await;
             // A lock request waits for its turn before the locks and the other waiters are examined.
             if matches!(mutation, Mutation::SetLock { .. }) {
                 turns::wait(context, leader, wait_limit, stamp.session, &mutation).await?;
@@ -219,8 +156,7 @@ async fn answer(
             lock_releases::before_request(context, leader, wait_limit, stamp.session, &mut mutation).await?;
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
-            let reply = mutations::mutate(context, leader, request, wait_limit, sent).await?;
-            if is_v1_commit { compat::v1::commit_reply(context, leader, reply).await } else { Ok(reply) }
+            mutations::mutate(context, leader, request, wait_limit, sent).await
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
@@ -242,9 +178,7 @@ async fn answer(
         }
         MetadataRequest::PollEvents { session, wait_ms } => {
             let wait = poll_wait(incoming, wait_ms);
-            events::poll(context, leader, (&peer.name, grant, incoming.version), session, wait)
-                .await
-                .map(MetadataReply::Events)
+            events::poll(context, leader, (&peer.name, grant), session, wait).await.map(MetadataReply::Events)
         }
         MetadataRequest::Inspect { request: message, .. } => {
             let viewer = Viewer { certificate: Some(peer.name.clone()), grant };
@@ -254,7 +188,7 @@ async fn answer(
             require_session(&*context.group.view(), session)?;
             metrics::counter!(LOAD_REPORTS).increment(1);
             if leader.load.covers(&peer.name, received) {
-                leader.load.report(session, Some(entries.into()), received);
+                leader.load.report(session, entries.into(), received);
             }
             Ok(MetadataReply::Done)
         }
@@ -262,10 +196,6 @@ async fn answer(
             recalls
                 .into_iter()
                 .for_each(|(ticket, open)| sessions::recall_done(context, leader, session, ticket, open));
-            Ok(MetadataReply::Done)
-        }
-        MetadataRequest::RecallDone { session, ticket, open } => {
-            sessions::recall_done(context, leader, session, ticket, open);
             Ok(MetadataReply::Done)
         }
         MetadataRequest::AwaitLock { session, ticket, lock, wait_ms } => {
@@ -277,28 +207,8 @@ async fn answer(
             leader.locks.leave(context, (session, ticket));
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::PartitionTable { known } => compat::v1::client_table_reply(tables::newer(context, known)?),
-        MetadataRequest::WholeTable { known } => {
-            let table = tables::newer(context, known)?;
-            compat::v3::check_pools(context, incoming.version)?;
-            Ok(match table {
-                Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
-                None => MetadataReply::Table(None),
-            })
-        }
         MetadataRequest::ReportDamage { damaged } => {
             repair::record_damage(context, request, damaged).await?;
-            Ok(MetadataReply::Done)
-        }
-        MetadataRequest::StillSending { session } => {
-            leader.sessions.renew_if_known(session, received);
-            Ok(MetadataReply::Done)
-        }
-        MetadataRequest::Distances { session, asked, leader_us, others_us } => {
-            leader.sessions.renew_if_known(session, received);
-            let micros = |micros: u32| Duration::from_micros(micros.into());
-            let others = others_us.into_iter().map(|(server, distance)| (server, micros(distance))).collect();
-            context.group.callers().told(session, CallerReport { asked, leader: micros(leader_us), others });
             Ok(MetadataReply::Done)
         }
         MetadataRequest::Describe { session, program } => {
@@ -309,7 +219,6 @@ async fn answer(
         MetadataRequest::Grant { .. } => {
             Ok(MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT }))
         }
-        MetadataRequest::Rights { .. } => Ok(compat::v2::rights_reply(grant)),
         MetadataRequest::PoolOf { inodes, .. } => {
             folder_replicas::pool_of(context, grant.folder, &inodes).map(MetadataReply::Pool)
         }
@@ -374,17 +283,10 @@ async fn answer(
         MetadataRequest::ReportSharedMapping { session, inode, top } => {
             loss_reports::record_mapping(context, leader, (peer, grant), session, (top, inode)).await
         }
-        MetadataRequest::MutateFor { .. }
-        | MetadataRequest::MutateInTurn { .. }
-        | MetadataRequest::TableChanges { .. } => {
-            Err(invalid("this request should have been handled at an earlier stage"))
-        }
+        MetadataRequest::Table { .. } => Err(invalid("this request should have been handled at an earlier stage")),
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);
-            // If the feature level does not allow deleting blocks yet, the request is ignored.
-            if context.features()?.has(Feature::BlockGc) {
-                leader.collection.discard(blocks);
-            }
+            leader.collection.discard(blocks);
             Ok(MetadataReply::Done)
         }
     }

@@ -65,7 +65,7 @@ impl MutationRequest {
 
     /// Returns whether the mutation may carry changes that occupy the client's buffers until the response arrives.
     fn may_be_buffered(&self) -> bool {
-        matches!(self.mutation, Mutation::Batch { .. } | Mutation::Commit { .. } | Mutation::CommitStored { .. })
+        matches!(self.mutation, Mutation::Batch { .. } | Mutation::CommitStored { .. })
     }
 
     /// Returns whether the mutation only requests exclusive leases, without changing any file. Such a mutation acquires

@@ -69,9 +69,7 @@ impl Shards {
         let mut page = CheckedPage { next: self.next, blocks: self.names.len() as u64, ..CheckedPage::default() };
         let (view, table) = (context.group.view(), context.partition_table()?);
         for (block, outcome) in self.names.iter().zip(outcomes) {
-            let state = outcome
-                .map_err(|error| if error.is_unsupported() { invalid(error.to_string()) } else { unavailable(error) });
-            let is_damaged = match state? {
+            let is_damaged = match outcome.map_err(unavailable)? {
                 ShardState::Intact => continue,
                 ShardState::Damaged => true,
                 ShardState::Missing => false,
@@ -87,7 +85,7 @@ impl Shards {
     }
 }
 
-/// Reads the next shards of a disk, both data and parity. Fails with `Invalid` if the chunk server is too old for that.
+/// Reads the next shards of a disk, both data and parity.
 pub(super) async fn verify(
     context: &Context,
     leader: &Leader,

@@ -17,7 +17,6 @@ use crate::leader::leadership::Leader;
 use crate::leader::planner;
 use crate::leader::replication::drain;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 
 /// Sets or removes the label of disks.
 pub(super) async fn label_disks(
@@ -26,16 +25,10 @@ pub(super) async fn label_disks(
     request: RequestId,
     (disks, label): (Vec<DiskId>, Option<DiskLabel>),
 ) -> Result<(), ServiceError> {
-    planner::carry_out(context, leader, request, vec![label_action(context, leader, disks, label)?]).await
+    planner::carry_out(context, leader, request, vec![label_action(leader, disks, label)?]).await
 }
 
-fn label_action(
-    context: &Context,
-    leader: &Leader,
-    disks: Vec<DiskId>,
-    label: Option<DiskLabel>,
-) -> Result<Action, ServiceError> {
-    context.require(Feature::StorageClasses)?;
+fn label_action(leader: &Leader, disks: Vec<DiskId>, label: Option<DiskLabel>) -> Result<Action, ServiceError> {
     if let Some(disk) = disks.iter().find(|disk| leader.chunk_servers.address_of(**disk).is_none()) {
         return Err(invalid(format!("no chunk server has disk {disk}; `cairnctl disk list` shows the disks")));
     }
@@ -45,7 +38,7 @@ fn label_action(
 /// Returns what a change would do.
 pub(super) async fn answer(context: &Context, leader: &Arc<Leader>, change: Change) -> Result<Outcome, ServiceError> {
     let actions = match change {
-        Change::Label(disks, label) => vec![label_action(context, leader, disks, label)?],
+        Change::Label(disks, label) => vec![label_action(leader, disks, label)?],
         Change::Weight(of, percent) => drain::weight_actions(context, leader, of, percent).await?,
         Change::Class(path, class) => {
             let directory = access_report::resolve_directory(context, leader, &path).await?;

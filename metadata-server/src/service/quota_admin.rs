@@ -12,7 +12,6 @@ use crate::errors::invalid;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::usage::{owners, reports};
 
 pub(super) async fn handle(
@@ -24,7 +23,6 @@ pub(super) async fn handle(
 ) -> Result<QuotaReply, ServiceError> {
     match message {
         QuotaRequest::Set { path, quota } => {
-            context.require(Feature::Quotas)?;
             let (request, directory) = (incoming.request, resolve_directory(context, leader, &path).await?);
             tracing::info!(request = request.0, by = peer.name, %directory, ?quota, "setting a quota");
             match context.group.propose(request, Action::SetQuota { directory, quota, manager: None }).await? {
@@ -33,17 +31,11 @@ pub(super) async fn handle(
             }
         }
         QuotaRequest::Usage(path) => {
-            context.require(Feature::Quotas)?;
             let directory = resolve_directory(context, leader, &path).await?;
             let view = context.group.view();
-            read_state(move || {
-                let (usage, is_counting) = (reports::describe(&*view, directory)?, reports::is_counting(&*view)?);
-                Ok(QuotaReply::Usage { usage, is_counting })
-            })
-            .await
+            read_state(move || reports::describe(&*view, directory).map(QuotaReply::Usage)).await
         }
         QuotaRequest::Subdirectories { directory, after } => {
-            context.require(Feature::Quotas)?;
             let view = context.fresh_view().await?;
             read_state(move || reports::subdirectories(&*view, directory, after, PAGE_PATH_BYTES)).await
         }
@@ -52,7 +44,6 @@ pub(super) async fn handle(
             read_state(move || reports::quotas(&*view, after, PAGE_PATH_BYTES)).await
         }
         QuotaRequest::Owners { directory, by, after } => {
-            context.require(Feature::Quotas)?;
             let view = context.fresh_view().await?;
             let page = read_state(move || owners::page(&*view, directory, by, after)).await?;
             page.map(QuotaReply::Owners).ok_or_else(|| invalid("the directory has been removed in the meantime"))

@@ -12,7 +12,6 @@ use super::snapshot_reads::read_for;
 use super::{checks, claim_uses};
 use crate::leader::context::{Context, broken};
 use crate::namespace::command::{Action, Outcome, RestoreChange, Use};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{claims, restores};
 use crate::storage::ReadView;
 
@@ -23,13 +22,12 @@ pub(super) async fn handle(
     session: SessionId,
     message: RestoreRequest,
 ) -> Result<Result<RestoreReply, FsError>, ServiceError> {
-    let (granted, is_supported) = (grant.folder, context.features()?.has(Feature::Restores));
+    let granted = grant.folder;
     let change = match message {
         RestoreRequest::Survey(directory) => {
             let read = move |view: &dyn ReadView| restores::survey(view, directory).map_err(broken);
             return Ok(Ok(RestoreReply::Survey(read_for(context, session, read).await?)));
         }
-        _ if !is_supported => return Ok(Err(FsError::NotSupported)),
         RestoreRequest::Attachments { snapshot, directories } => {
             checks::at_most("directories", directories.len(), tunables().leases_per_message)?;
             let read =

@@ -17,7 +17,6 @@ use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{claims, cluster, former_names};
 
 /// Resumes a session that exists or has expired.
@@ -61,7 +60,7 @@ async fn start_epoch(
 ) -> Result<SessionEpoch, ServiceError> {
     let ended = ServiceError::SessionEnded { session };
     let mut transitions = leader.transitions.lock().await;
-    if !context.features()?.has(Feature::Claims) || transitions.evicted.contains(&session) {
+    if transitions.evicted.contains(&session) {
         return Err(ended);
     }
     // If this request is canceled after its proposal, the session must not expire before the client has repeated it.

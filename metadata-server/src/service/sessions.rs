@@ -8,7 +8,7 @@ use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, Sessio
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::idleness::Woken;
-use cairn_proto::protocol::metadata::{LeaseRecall, MetadataReply, is_release_check};
+use cairn_proto::protocol::metadata::{LeaseRecall, MetadataReply};
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
@@ -21,7 +21,6 @@ use crate::leader::leadership::Leader;
 use crate::leader::sessions::session_end;
 use crate::lease::Renewal;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{claims, cluster};
 
 /// The maximum length of a client name, in bytes. Longer names are truncated.
@@ -47,12 +46,8 @@ pub(super) async fn open(
     let mut client = Printable(&client).to_string();
     client.truncate(client.floor_char_boundary(CLIENT_NAME_MAX_BYTES));
     tracing::info!(request = request.0, %client, "opening a session");
-    let (name, slots) = (client.clone(), tunables().session_slots);
-    let features = context.features()?;
-    let action = match features.has(Feature::AccessControl) {
-        true => Action::OpenSessionOf { client: name, slots, certificate: peer.name.clone() },
-        false => Action::OpenSession { client: name, slots },
-    };
+    let slots = tunables().session_slots;
+    let action = Action::OpenSessionOf { client: client.clone(), slots, certificate: peer.name.clone() };
     match context.group.propose(request, action).await? {
         Outcome::Session { session, epoch } => {
             let now = context.clock.monotonic();
@@ -71,8 +66,8 @@ pub(super) async fn open(
             Ok(MetadataReply::Session {
                 session,
                 epoch,
-                slots: tunables().session_slots,
-                timeout_ms: context.options.timings.silence_limit(features.has(Feature::Claims)).as_millis() as u32,
+                slots,
+                timeout_ms: context.options.timings.session_timeout.as_millis() as u32,
                 servers: context.group.addresses(),
             })
         }
@@ -147,9 +142,8 @@ pub(super) async fn idle(
     (leases, number): (LeaseGeneration, u64),
 ) -> Result<MetadataReply, ServiceError> {
     let (_, has_claims) = confirm(context, session, epoch).await?;
-    let may_idle = !has_claims && context.features()?.has(Feature::IdleSessions);
     let mut record = leader.idle_records.lock(session, epoch).await;
-    let is_accepted = may_idle && leader.leases.with(|table| table.go_idle(session, leases, number));
+    let is_accepted = !has_claims && leader.leases.with(|table| table.go_idle(session, leases, number));
     let accepted = is_accepted.then(|| leader.sessions.spread());
     if let Some(spread) = accepted {
         leader.sessions.renew_with_pause(session, context.clock.monotonic(), spread.idle_silence());
@@ -320,10 +314,9 @@ pub(super) async fn poll(
     }
 }
 
-/// Records that the client has acknowledged a recall.
+/// Records that the client has acknowledged a recall or a release check.
 pub(super) fn recall_done(context: &Context, leader: &Leader, session: SessionId, ticket: u64, open: bool) {
-    if is_release_check(ticket) {
-        leader.release_checks.done(session, ticket, open);
+    if leader.release_checks.done(session, ticket, open) {
         return;
     }
     let now = context.clock.monotonic();

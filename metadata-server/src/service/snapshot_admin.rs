@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use cairn_net::transport::{Incoming, PeerIdentity};
-use cairn_proto::ids::{InodeId, SnapshotUuid};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf, check_name, check_new_name};
-use cairn_proto::protocol::{ServiceError, WireVersion};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
@@ -18,7 +18,6 @@ use crate::leader::sessions::mutation_fence::recall_all;
 use crate::leader::snapshots::{creation, watch};
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, NewSnapshot};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::catalog;
 
 /// A page of directories ends once its paths have this many bytes, so that it fits into a message.
@@ -35,30 +34,29 @@ pub(super) async fn handle(
     match message {
         SnapshotRequest::Create { path, name, uuid } => {
             let deadline = Instant::now() + incoming.timeout;
-            context.require(Feature::Snapshots)?;
-            check_creation(incoming, &name, uuid)?;
+            check_new_name(&name, uuid).map_err(invalid)?;
             let directory = resolve_directory(context, leader, &path).await?;
             flush(context, leader, deadline, directory).await?;
-            let id =
-                creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None })
-                    .await?;
+            let id = creation::create(
+                context,
+                request,
+                NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None },
+            )
+            .await?;
             tracing::info!(request = request.0, by = peer.name, %directory, snapshot = %id, "created a snapshot");
             let created = catalog::status(&*context.group.view(), id).map_err(broken)?.map(SnapshotReply::Created);
             created.ok_or_else(|| invalid("the snapshot was deleted right after its creation"))
         }
         SnapshotRequest::Delete(snapshot) => {
-            context.require(Feature::Snapshots)?;
             holds::delete_snapshot(context, request, peer, snapshot).await?.map_err(invalid)?;
             Ok(SnapshotReply::Done)
         }
         SnapshotRequest::Rename { snapshot, name, uuid } => {
-            context.require(Feature::Snapshots)?;
             check_name(&name).map_err(invalid)?;
             tracing::info!(request = request.0, by = peer.name, %snapshot, name, "renaming a snapshot");
-            creation::rename(context, snapshot, name, uuid).await.map(|()| SnapshotReply::Done)
+            creation::rename(context, request, snapshot, name, uuid).await.map(|()| SnapshotReply::Done)
         }
         SnapshotRequest::SetSchedule { path, schedule } => {
-            context.require(Feature::Snapshots)?;
             schedule.iter().try_for_each(|schedule| schedule.check()).map_err(invalid)?;
             let directory = resolve_directory(context, leader, &path).await?;
             tracing::info!(request = request.0, by = peer.name, %directory, ?schedule, "setting a snapshot schedule");
@@ -92,15 +90,9 @@ pub(super) async fn handle(
             holds::administer(context, request, peer, message).await.map(SnapshotReply::Holds)
         }
         SnapshotRequest::Watch { directory, client } => {
-            watch::current(context, directory, &client).await.map(SnapshotReply::Created)
+            watch::current(context, request, directory, &client).await.map(SnapshotReply::Created)
         }
     }
-}
-
-/// Checks the name of a new snapshot. An older program may be a transfer that does not mark its temporary snapshots.
-pub(super) fn check_creation(incoming: &Incoming, name: &str, uuid: SnapshotUuid) -> Result<(), ServiceError> {
-    let checked = if incoming.version < WireVersion::V4 { check_name(name) } else { check_new_name(name, uuid) };
-    checked.map_err(invalid)
 }
 
 /// Makes clients store the changes in a directory that they have acknowledged so far, by recalling their exclusive

@@ -18,7 +18,6 @@ use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, SourceExtents};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::{SnapshotView, changes, reads};
 use crate::storage::ReadView;
 
@@ -98,9 +97,6 @@ pub(super) async fn locate(
 /// not have to search for them.
 pub(super) async fn find_source(context: &Context, mutation: &Mutation) -> Result<Option<SourceExtents>, ServiceError> {
     let Mutation::CopyFromSnapshot { snapshot, source, source_offset, length, .. } = *mutation else { return Ok(None) };
-    if !context.features()?.has(Feature::BoundedSnapshotWork) {
-        return Ok(None);
-    }
     let live = context.group.view();
     let find = move || reads::source_extents(&*live, (snapshot, source), source_offset, length);
     cairn_runtime::blocking::run(find).await.map_err(internal)?.map_err(broken)

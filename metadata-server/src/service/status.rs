@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use cairn_net::identity::KnownCertificates;
 use cairn_net::transport;
+use cairn_proto::clock::Clock;
 use cairn_proto::protocol::admin::{
     AdminRequest, ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus,
 };
@@ -16,7 +18,7 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::cluster::{self, SessionRecord};
-use crate::raft::{GroupStatus, MemberRole, MemberStatus};
+use crate::raft::{GroupStatus, MemberRole, MemberStatus, MetadataGroup};
 
 /// The timeout for querying a member's clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -74,13 +76,24 @@ pub(super) async fn certificates(context: &Context, leader: &Leader) -> Result<V
 
 /// Returns the status of this server, whether or not it is the leader.
 pub(super) fn local(context: &Context) -> LocalStatus {
-    let group = context.group.status();
+    LocalStatus {
+        refused_peers: context.certificates.get().map(KnownCertificates::refused_peers).unwrap_or_default(),
+        upgrade: context.upgrade.lock().clone(),
+        ..of_member(&context.group, &*context.clock)
+    }
+}
+
+/// Returns the part of a server's status that its member of the Raft group knows.
+pub(super) fn of_member(group: &MetadataGroup, clock: &dyn Clock) -> LocalStatus {
+    let group = group.status();
     LocalStatus {
         member: group.member,
         leader: group.leader.map(|leader| leader.node),
         term: group.term,
         applied_index: group.applied_index,
-        wall_nanos: context.clock.wall().as_nanos().clamp(i64::MIN.into(), i64::MAX.into()) as i64,
+        wall_nanos: clock.wall().as_nanos().clamp(i64::MIN.into(), i64::MAX.into()) as i64,
+        refused_peers: Vec::new(),
+        upgrade: Default::default(),
     }
 }
 

@@ -14,7 +14,6 @@ use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Appointment, CatalogChange};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, tokens};
 
 /// The arguments of `AdminRequest::CreateToken`.
@@ -35,7 +34,6 @@ pub(super) async fn create(
     wanted: Wanted,
     appointment: Appointment,
 ) -> Result<JoinToken, ServiceError> {
-    context.require(Feature::Tokens)?;
     let own = context.joining_authority()?;
     let authority = own.pin()?;
     check_users(wanted.users)?;

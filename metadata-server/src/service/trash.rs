@@ -21,7 +21,6 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::batch_paths::BatchPaths;
 use crate::namespace::command::{Action, Outcome, RestoreChange, TrashChange};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::trash;
 use crate::storage::ReadView;
 
@@ -37,7 +36,7 @@ pub(super) async fn serve(
     let (granted, now) = (grant.folder, context.group.clock().now());
     let viewer = move |view: &dyn ReadView| trash::Viewer::of(view, session, grant).map_err(broken);
     match message {
-        TrashRequest::CopySettings { original, copy } if context.features()?.has(Feature::Trash) => {
+        TrashRequest::CopySettings { original, copy } => {
             let read = move |view: &dyn ReadView| trash::settings(view, viewer(view)?, &original).map_err(broken);
             let Some(settings) = read_for(context, session, read).await? else { return Ok(Err(FsError::Stale)) };
             tracing::info!(request = request.0, by = peer.name, directory = %copy, ?settings, "restoring settings");
@@ -99,7 +98,6 @@ pub(super) async fn administer(
             return read_state(move || trash::is_browsable(&*view).map(TrashAdminReply::Browsable)).await;
         }
         TrashAdminRequest::Browse { on } => {
-            context.require(Feature::Stamps)?;
             let setting = if on { "a trash that users can browse" } else { "a trash that users cannot browse" };
             (TrashChange::Browse { on }, b"/".to_vec(), setting.to_owned())
         }
@@ -117,7 +115,6 @@ pub(super) async fn administer(
             (TrashChange::Exclude { directory, excluded }, path, setting.to_owned())
         }
     };
-    context.require(Feature::Trash)?;
     tracing::info!(request = incoming.request.0, by = peer.name, ?change, "configuring the trash");
     let outcome = context.group.propose(incoming.request, Action::ChangeTrash(change)).await;
     if outcome.as_ref().is_ok_and(|outcome| *outcome != Outcome::Done) {
@@ -137,7 +134,6 @@ async fn purge(
     incoming: &Incoming,
     keys: Vec<TrashKey>,
 ) -> Result<TrashAdminReply, ServiceError> {
-    context.require(Feature::Trash)?;
     checks::at_most("entries of the trash", keys.len(), tunables().leases_per_message)?;
     tracing::warn!(request = incoming.request.0, by = peer.name, entries = keys.len(), "purging the trash");
     let note = |keys: &[TrashKey], is_confirmed: bool| {

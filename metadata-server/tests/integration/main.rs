@@ -1,6 +1,8 @@
 //! Placement, the Raft group and the metadata service, tested through their public interfaces.
 
 mod addresses;
+mod migration;
+mod migration_released;
 mod placement;
 mod raft_catch_up;
 mod raft_fairness;

@@ -24,7 +24,7 @@ pub(crate) async fn refresh(context: &Context, is_leader: bool) -> Result<Lists,
     let refresh = Refresh::new(context, is_leader);
     let is_current = |read: &Option<[u64; 3]>| {
         let own = held.lists.borrow().whole.version();
-        let has_caught_up = read.zip(wanted).is_some_and(|(read, wanted)| (0..3).all(|at| read[at] >= wanted[at]));
+        let has_caught_up = read.is_some_and(|read| (0..3).all(|at| read[at] >= wanted[at]));
         has_caught_up && own.lineage == lineage && refresh.gate.as_ref().is_none_or(|gate| gate.list().version() == own)
     };
     let mut counters = held.counters.subscribe();
@@ -56,9 +56,9 @@ impl Refresh {
         let Self { group, held, gate, is_leader } = self;
         let (_reading, counters) = (held.reading.lock(), *held.counters.borrow());
         let (lineage, view) = (group.lineage(), group.view());
-        let now = access_list::change_counters(&*view).map_err(broken)?;
+        let now = Some(access_list::change_counters(&*view).map_err(broken)?);
         let mut has_changed = false;
-        if now.is_none() || now != counters || lineage != held.lists.borrow().whole.version().lineage {
+        if now != counters || lineage != held.lists.borrow().whole.version().lineage {
             let whole = access_list::list(&*view).map_err(broken)?.with_lineage(lineage);
             has_changed = held.publish(whole);
         }

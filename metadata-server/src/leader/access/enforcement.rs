@@ -1,5 +1,4 @@
-//! The workers that enforce revocations and grants. One worker ends the affected sessions, and the other builds the
-//! index of file names that is needed to check grants.
+//! The worker that enforces revocations and grants by ending the affected sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +12,8 @@ use crate::leader::leadership::Term;
 use crate::leader::sessions::session_end;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster::SessionRecord;
-use crate::namespace::command::Action;
-use crate::namespace::{access, access_list, ancestry, cluster};
+use crate::namespace::{access, access_list, cluster};
 use crate::storage::ReadView;
-
-/// The number of names that one command adds to the index, and the pause between two commands.
-const NAMES_PER_COMMAND: u32 = 2000;
-const INDEX_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Ends the sessions that were opened before their certificate was revoked or the certificate's grant was changed. The
 /// affected clients open new sessions if they are still authorized.
@@ -36,8 +30,8 @@ impl Worker for Enforcement {
     const INTERVAL: Duration = Duration::from_millis(250);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let counters = access_list::change_counters(&*context.group.view()).map_err(broken)?;
-        if counters.is_some() && counters == self.counters {
+        let counters = Some(access_list::change_counters(&*context.group.view()).map_err(broken)?);
+        if counters == self.counters {
             return Ok(Next::Idle);
         }
         let Some((changes, sessions)) = overdue(context, &self.enforced)? else {
@@ -50,7 +44,7 @@ impl Worker for Enforcement {
         let mut result = Ok(Next::Idle);
         for session in sessions {
             tracing::warn!(%session, "ending a session because the access rights of its certificate have changed");
-            if let Err(error) = session_end::evict(context, leader, RequestId::random(), session).await {
+            if let Err(error) = session_end::evict(context, leader, RequestId::NONE, session).await {
                 result = Err(Failure::new(format!("session {session}: {error}")));
             }
         }
@@ -102,22 +96,4 @@ fn changes(view: &dyn ReadView) -> Result<Changes, ServiceError> {
 fn precedes(view: &dyn ReadView, record: &SessionRecord, changes: &Changes) -> Result<bool, ServiceError> {
     let owner = access::session_owner(view, record.session).map_err(broken)?;
     Ok(owner.and_then(|owner| changes.get(&owner)).is_some_and(|at| record.opened <= *at))
-}
-
-/// The worker that adds old file names to the name index. A name is old if it was created before the cluster's feature
-/// level supported the index.
-pub(crate) struct NameIndex;
-
-impl Worker for NameIndex {
-    const NAME: &'static str = "name-index";
-    const TASK: &'static str = "index the names of files from before an upgrade";
-    const INTERVAL: Duration = Duration::from_millis(250);
-
-    async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
-        if ancestry::names_are_indexed(&*context.group.view()).map_err(broken).map_err(Failure::expected)? {
-            return Ok(Next::Idle);
-        }
-        context.propose(Action::IndexNames { limit: NAMES_PER_COMMAND }).await.map_err(Failure::expected)?;
-        Ok(Next::After(INDEX_INTERVAL))
-    }
 }

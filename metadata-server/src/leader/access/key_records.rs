@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_net::identity::{AccessList, NotAdmitted};
 use cairn_proto::ids::{RequestId, TokenId};
-use cairn_proto::protocol::access_list::{NamedKey, RecordPolicy};
+use cairn_proto::protocol::access_list::NamedKey;
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
@@ -17,11 +17,6 @@ use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome};
-
-/// Returns whether the cluster is at a feature level that records keys.
-pub(crate) fn are_recorded(list: &AccessList) -> bool {
-    matches!(list.policy(), RecordPolicy::FirstUse | RecordPolicy::Required)
-}
 
 /// Records keys that were checked against `list`. If a join token is given, consumes one use of the token. Returns
 /// false if the token can no longer be used.
@@ -68,11 +63,11 @@ pub(crate) async fn record_seen(
         keys.retain(|key| only.is_none_or(|only| only == (key.role, &key.name)));
         let is_complete = keys.len() <= tunables().access_entries_per_message;
         keys.truncate(tunables().access_entries_per_message);
-        if keys.is_empty() || !are_recorded(&list) {
+        if keys.is_empty() {
             return Ok(());
         }
         tracing::info!(?keys, "recording keys at their first use");
-        record(context, changing, RequestId::random(), &list, keys, None).await?;
+        record(context, changing, RequestId::NONE, &list, keys, None).await?;
         if is_complete {
             return Ok(());
         }
@@ -90,7 +85,7 @@ impl Worker for KeyRecords {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let list = context.access_lists.lists.borrow().whole.clone();
-        if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
+        if !unrecorded(context, &list).is_empty() {
             let changing = leader.keys.lock().await;
             record_seen(context, &changing, None).await.map_err(Failure::expected)?;
             return Ok(Next::After(Self::INTERVAL + leader.chunk_servers.pace().recording_pause()));

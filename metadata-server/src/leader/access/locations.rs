@@ -89,14 +89,13 @@ mod tests {
     use cairn_proto::protocol::metadata::NewNode;
 
     use super::*;
-    use crate::namespace::feature_level::Feature;
     use crate::namespace::test_kit::builders::{ROOT, move_to};
     use crate::namespace::test_kit::machine::Machine;
     use crate::namespace::test_kit::scans::Counting;
 
     #[test]
     fn an_older_view_neither_uses_nor_changes_the_newer_answers() {
-        let mut machine = Machine::at_level(Feature::AccessControl.level());
+        let mut machine = Machine::new();
         let session = machine.open_session();
         let mut make = |parent, name, node| machine.create(session, parent, name, node, None).inode;
         let [from, to] = ["from", "to"].map(|name| make(ROOT, name, NewNode::Directory));

@@ -68,12 +68,6 @@ pub(crate) async fn begin(
     let until = context.group.agreed_time().await.plus(keep);
     let backup = match context.group.propose(request, Action::BeginBackup { until }).await? {
         Outcome::Backup(backup) => backup,
-        Outcome::Done => {
-            return Err(invalid(
-                "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
-                 feature-level --raise`",
-            ));
-        }
         other => return Err(unexpected(&other)),
     };
     let view = Arc::from(context.fresh_view().await?);

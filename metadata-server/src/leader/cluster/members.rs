@@ -3,17 +3,20 @@
 
 use std::time::Duration;
 
+use cairn_net::transport::ask;
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::programs::{DataRoom, Member, Program};
 use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::typed;
 use futures::future::join_all;
 
-use super::compat;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::leader::replication::pace::Pace;
 use crate::namespace::cluster;
-use crate::namespace::feature_level::OFFERED_FEATURE_LEVEL;
+use crate::namespace::migrate::FORMAT;
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a server. `cairnctl status` waits this long for a server that has just failed.
@@ -21,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Returns the description of this server's software version.
 pub(crate) fn own_program() -> Program {
-    Program::own(Some(OFFERED_FEATURE_LEVEL))
+    Program::own(Some(FORMAT))
 }
 
 /// Returns the capacity and free space of this server's data directory. A simulated server has no data directory.
@@ -57,7 +60,8 @@ async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) ->
     let (program, room) = if name == own {
         (Some(own_program()), own_disk_space(context).await)
     } else {
-        let described = compat::metadata_program(&*context.transport, member.member.address, REQUEST_TIMEOUT).await;
+        let described =
+            ask(&*context.transport, member.member.address, REQUEST_TIMEOUT, &typed!(AdminRequest::Describe)).await;
         described.map_or((None, None), |(program, room)| (Some(program), room))
     };
     Member { role: Role::Metadata, name, session: None, program, room }
@@ -69,7 +73,7 @@ async fn chunk_server(context: &Context, server: &Server, pace: Pace) -> Member 
         None
     } else {
         pace.await_turn(server.record.node).await;
-        compat::chunk_program(&*context.transport, server.record.address, REQUEST_TIMEOUT).await
+        ask(&*context.transport, server.record.address, REQUEST_TIMEOUT, &typed!(ChunkRequest::Describe)).await.ok()
     };
     Member { role: Role::Chunk, name: server.record.name.clone(), session: None, program, room: None }
 }

@@ -1,10 +1,8 @@
-//! Cluster-wide tasks: backups, the feature level, the software versions of servers and clients, and monitoring.
+//! Cluster-wide tasks: backups, the software versions of servers and clients, and monitoring.
 
 pub(crate) mod backup_expiry;
 pub(crate) mod backups;
-mod compat;
 pub(crate) mod data_directory;
-pub(crate) mod feature_level;
 pub(crate) mod gauges;
 pub(crate) mod maintenance;
 pub(crate) mod members;

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_net::transport::ask;
 use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata_space::{SharedFloor, floor};
 use cairn_proto::protocol::programs::DataRoom;
+use cairn_proto::typed;
 use futures::future::join_all;
 
-use super::compat;
 use super::members::own_disk_space;
 use crate::leader::context::Context;
 use crate::leader::leadership::Term;
@@ -77,6 +79,7 @@ impl Worker for SpaceSurvey {
 }
 
 async fn room_of(context: &Context, voter: &MemberStatus) -> Option<(MetadataNodeId, DataRoom)> {
-    let (_, room) = compat::metadata_program(&*context.transport, voter.member.address, REQUEST_TIMEOUT).await?;
+    let message = typed!(AdminRequest::Describe);
+    let (_, room) = ask(&*context.transport, voter.member.address, REQUEST_TIMEOUT, &message).await.ok()?;
     Some((voter.member.node, room?))
 }

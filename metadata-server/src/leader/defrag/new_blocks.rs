@@ -134,12 +134,8 @@ impl NewBlocks<'_> {
 
     async fn send<T>(&self, disk: DiskId, message: &Typed<ChunkRequest, T>) -> Result<T, Obstacle> {
         let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
-        ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, message).await.map_err(|error| {
-            match error.is_unsupported() {
-                true => Obstacle::Outdated(at.name.clone()),
-                false => format!("{} did not store a block: {error}", at.name).into(),
-            }
-        })
+        let sent = ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, message).await;
+        sent.map_err(|error| format!("{} did not store a block: {error}", at.name).into())
     }
 
     fn owners(&self, block: &BlockId) -> Vec<DiskId> {

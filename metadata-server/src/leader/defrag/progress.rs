@@ -18,9 +18,6 @@ pub(crate) struct DefragProgress {
     pub(super) done: Mutex<DefragWork>,
     /// The reason why a block could not be stored during the current or the last pass through the queue.
     pub(crate) failure: Mutex<Option<Obstacle>>,
-    /// The number of ranges that the last pass left in the queue because snapshots share them. That happens only below
-    /// the feature level at which such ranges are deferred.
-    pub(super) shared_in_queue: Mutex<u64>,
     /// The bytes of blocks that applications have committed. The worker yields to them.
     pub(super) committed: AtomicU64,
 }
@@ -30,9 +27,7 @@ impl DefragProgress {
     pub(crate) fn count_commits(&self, mutation: &Mutation) {
         match mutation {
             Mutation::Batch { operations } => operations.iter().for_each(|logged| self.count_commits(&logged.mutation)),
-            Mutation::Commit { extents, .. }
-            | Mutation::CommitStored { extents, .. }
-            | Mutation::CommitMerged { extents, .. } => {
+            Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. } => {
                 for new in extents.iter().filter(|new| matches!(new.extent.content, ExtentContent::Block(_))) {
                     self.committed.fetch_add(new.extent.length, Ordering::Relaxed);
                 }

@@ -13,7 +13,6 @@ use cairn_proto::protocol::ServiceError;
 
 use super::new_blocks::NewBlocks;
 use super::pace::DefragPace;
-use super::status::check_clients;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::obstacle::Obstacle;
@@ -22,7 +21,6 @@ use crate::namespace::command::{Action, DefragItem, Defragmented, Rewrite};
 use crate::namespace::defrag::deferred::Deletions;
 use crate::namespace::defrag::queue;
 use crate::namespace::defrag::step::{Conditions, Step};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned};
 
 /// The maximum rate at which new blocks are written, not counting their replicas.
@@ -47,12 +45,10 @@ pub(crate) struct Defragmenter {
 struct Pass {
     /// The position in the queue.
     after: Option<DefragItem>,
-    /// Whether the pass has rewritten or scanned anything, so that the next one follows at once.
+    /// Whether the pass has rewritten anything, so that the next one follows at once.
     has_progressed: bool,
     /// Whether a block could not be stored during the pass.
     has_failed: bool,
-    /// The number of ranges that the pass has left in the queue because snapshots share them.
-    shared: u64,
 }
 
 impl Worker for Defragmenter {
@@ -61,10 +57,6 @@ impl Worker for Defragmenter {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let features = context.features()?;
-        if !features.has(Feature::Defragmentation) {
-            return Ok(Next::Idle);
-        }
         leader.second_group.check().map_err(Failure::expected)?;
         let now = context.clock.monotonic();
         self.pace.measure(leader.defrag.committed.load(Ordering::Relaxed), now);
@@ -72,8 +64,7 @@ impl Worker for Defragmenter {
             return Ok(Next::After(Self::INTERVAL));
         }
         let has_resumed = self.resume(context).await?;
-        let deletions = features.has(Feature::DeferredDefrag).then_some(&mut self.deletions);
-        let next = self.pass.step(context, leader, &mut self.pace, deletions).await?;
+        let next = self.pass.step(context, leader, &mut self.pace, &mut self.deletions).await?;
         Ok(if has_resumed && matches!(next, Next::Idle) { SEARCH_PACE } else { next })
     }
 }
@@ -90,49 +81,40 @@ impl Defragmenter {
 }
 
 impl Pass {
-    /// Examines the next items, or starts the next pass. `deletions` is given if shared ranges may be deferred.
+    /// Examines the next items, or starts the next pass.
     async fn step(
         &mut self,
         context: &Arc<Context>,
         leader: &Leader,
         pace: &mut DefragPace,
-        deletions: Option<&mut Deletions>,
+        deletions: &mut Deletions,
     ) -> Result<Next, Failure> {
         if self.after.is_none() {
             if !self.has_failed {
                 *leader.defrag.failure.lock() = None;
             }
-            *leader.defrag.shared_in_queue.lock() = self.shared;
             *self = Self::default();
         }
         let begun = context.clock.monotonic();
-        let (is_enabled, is_scanning, is_empty) = {
+        let (may_rewrite, is_empty) = {
             let view = context.group.view();
             let is_empty = queue::items(&*view, None, 1).map_err(broken)?.is_empty();
-            (queue::is_enabled(&*view).map_err(broken)?, queue::is_scanning(&*view).map_err(broken)?, is_empty)
+            (queue::is_enabled(&*view).map_err(broken)?, is_empty)
         };
-        if is_empty && !is_scanning {
+        if is_empty {
             *self = Self::default();
             return Ok(Next::Idle);
         }
-        let may_rewrite = is_enabled && check_clients(context, leader)?.is_ok();
         let (now, delay) = (context.group.clock().now(), context.options.timings.defrag_delay);
         let (shared, after, conditions) = (context.clone(), self.after, Conditions { now, delay, may_rewrite });
         let mut step = read_state(move || Step::read(&*shared.group.view(), after, conditions)).await?;
         self.after = step.last;
         let ranges = std::mem::take(&mut step.shared);
-        match deletions {
-            Some(deletions) if !ranges.is_empty() => {
-                *deletions = Deletions::default();
-                context.propose(Action::DeferDefrag { ranges }).await?;
-            }
-            _ => self.shared += ranges.len() as u64,
+        if !ranges.is_empty() {
+            *deletions = Deletions::default();
+            context.propose(Action::DeferDefrag { ranges }).await?;
         }
-        let scans = may_rewrite && is_scanning;
-        if scans {
-            context.propose(Action::ScanForDefrag).await?;
-        }
-        if step.rewrites.is_empty() && step.finished.is_empty() && !scans {
+        if step.rewrites.is_empty() && step.finished.is_empty() {
             let continues = may_rewrite && (self.after.is_some() || self.has_progressed);
             return Ok(if continues { SEARCH_PACE } else { Next::Idle });
         }
@@ -152,7 +134,7 @@ impl Pass {
             (self.has_failed, *leader.defrag.failure.lock()) = (true, Some(reason));
             return Ok(next);
         }
-        self.has_progressed |= bytes > 0 || scans;
+        self.has_progressed |= bytes > 0;
         // Items of removed files become due one by one. Without this pause, each would get its own Raft entry.
         if self.after.is_none() && !self.has_progressed {
             return Ok(Next::Idle);
@@ -191,14 +173,11 @@ async fn perform(
             }
         }
     }
-    // An older client may have mounted while the blocks were being stored.
-    let newest_session = check_clients(context, leader)?.unwrap_or_else(|_| {
-        rewrites.clear();
-        SessionId(0)
-    });
     if rewrites.is_empty() && finished.is_empty() {
         return Ok(failure);
     }
+    // Only the replay of old log entries reads this field.
+    let newest_session = SessionId(0);
     let step = Defragmented { rewrites: rewrites.clone(), finished, table: table.epoch, generation, newest_session };
     context.propose(Action::Defragment(step)).await?;
     let (view, mut files) = (context.group.view(), BTreeSet::<InodeId>::new());

@@ -35,8 +35,6 @@ pub(crate) struct Collection {
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
     /// Recent samples of the total number of reclaimed bytes, each with its time.
     returned: Mutex<VecDeque<(Duration, u64)>>,
-    /// The time at which the leader last incremented the partition table's epoch for the sake of a waiting client.
-    renewed: Mutex<Option<Duration>>,
 }
 
 impl Collection {
@@ -56,17 +54,6 @@ impl Collection {
     /// Returns the batches of blocks that are being deleted. Each batch is identified by its generation number.
     pub(crate) fn deleting(&self) -> BTreeSet<Generation> {
         self.batches.lock().deleting()
-    }
-
-    /// Returns whether the leader may increment the partition table's epoch for a client that waits for a newer table.
-    /// The leader may do so once per `interval`.
-    pub(crate) fn may_renew_table(&self, now: Duration, interval: Duration) -> bool {
-        let mut renewed = self.renewed.lock();
-        let is_due = renewed.is_none_or(|last| now >= last + interval);
-        if is_due {
-            *renewed = Some(now);
-        }
-        is_due
     }
 
     /// Records a chunk server's report of the space that blocks use on its disks.

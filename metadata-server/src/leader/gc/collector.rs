@@ -3,8 +3,7 @@
 //! confirmed the deletion, the leader removes the marks (the deletion records). One worker changes the state, and
 //! another sends the requests to the chunk servers.
 //!
-//! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
-//! feature level supports block garbage collection.
+//! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,7 +31,6 @@ use crate::leader::replication::pace::Pace;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::condemned;
-use crate::namespace::feature_level::Feature;
 
 /// The pause between two steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,8 +40,6 @@ const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between batches while there are enough unreferenced blocks to fill each batch. The interval limits the
 /// deletion rate, because deletion slows down applications.
 const BUSY_CONDEMN_INTERVAL: Duration = Duration::from_millis(300);
-/// The interval between checks while block garbage collection is disabled.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// In a small cluster, the pause after marking blocks is this many times as long as the work, because the search for
 /// unreferenced blocks is slow after many deletions.
 const CONDEMN_THROTTLE: u32 = 4;
@@ -73,12 +69,9 @@ pub(crate) struct Condemner {
 impl Worker for Condemner {
     const NAME: &'static str = "gc-mark";
     const TASK: &'static str = "mark unreferenced blocks for deletion";
-    const INTERVAL: Duration = IDLE_INTERVAL;
+    const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        if !context.features()?.has(Feature::BlockGc) {
-            return Ok(Next::Idle);
-        }
         leader.second_group.check()?;
         load_batches(context, leader)?;
         let batches = leader.chunk_servers.pace().batches();
@@ -161,8 +154,6 @@ struct Peer {
     last_sent: (Generation, Generation, Option<Duration>),
     /// No request is sent to the server before this time.
     retry_at: Duration,
-    /// Whether the server runs an older version that does not delete blocks.
-    is_old: bool,
     /// A request to the server is in flight.
     is_busy: bool,
     /// The disks in the server's latest report.
@@ -190,13 +181,10 @@ pub(crate) struct Deleter {
 impl Worker for Deleter {
     const NAME: &'static str = "gc-delete";
     const TASK: &'static str = "delete marked blocks from the chunk servers";
-    const INTERVAL: Duration = IDLE_INTERVAL;
+    const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let now = context.clock.monotonic();
-        if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) {
-            return Ok(Next::Idle);
-        }
         let servers = leader.chunk_servers.servers();
         settle(leader, &servers, &self.peers, now);
         // If the state cannot be read, `collect` reports the error.
@@ -247,16 +235,11 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
     }
     let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
     for server in servers.iter().filter(|server| is_responsive(server, now)) {
-        let run = match peers.get(&server.record.node) {
-            Some(peer) if peer.is_old => None,
-            // A run ID identifies one run of a chunk server process. Until the server has reported its run ID, the
-            // placeholder 0 is used. No confirmation carries the ID 0, so all deletions on the server's disks count as
-            // unconfirmed.
-            peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
-        };
-        for report in server.reports.iter().filter(|report| report.failure.is_none()) {
-            runs.extend(run.map(|run| (report.disk, run)));
-        }
+        // A run ID identifies one run of a chunk server process. Until the server has reported its run ID, the
+        // placeholder 0 is used. No confirmation carries the ID 0, so all deletions on the server's disks count as
+        // unconfirmed.
+        let run = peers.get(&server.record.node).and_then(|peer| peer.run).unwrap_or(0);
+        runs.extend(server.reports.iter().filter(|report| report.failure.is_none()).map(|report| (report.disk, run)));
     }
     leader.collection.batches.lock().settle(|disk| runs.get(&disk).map_or(Reach::Skipped, |run| Reach::Responds(*run)));
 }
@@ -300,7 +283,6 @@ impl Peer {
         self.is_busy = false;
         match response {
             Ok((current, done, space)) => {
-                self.is_old = false;
                 leader.collection.note_space(space, now);
                 if current == run {
                     leader.collection.batches.lock().record_response(deletes, &done, run);
@@ -310,7 +292,6 @@ impl Peer {
                     (self.run, self.next) = (Some(current), now);
                 }
             }
-            Err(error) if error.is_unsupported() => (self.is_old, self.retry_at) = (true, now + RETRY_DELAY),
             Err(_) => (self.next, self.retry_at) = (now, now + RETRY_DELAY),
         }
     }

@@ -29,7 +29,7 @@ use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::repair;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
+use crate::namespace::migrate::way_back;
 use crate::namespace::{cluster, condemned, inventory_position, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
@@ -71,8 +71,7 @@ impl Worker for Inventory {
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         // The inventory does not run if the chunk servers' data belongs to another metadata group. This group may then
         // have no files, and the inventory would mark every block for deletion.
-        if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) || leader.second_group.check().is_err()
-        {
+        if leader.second_group.check().is_err() {
             return Ok(Next::Idle);
         }
         let (now, timings) = (context.clock.monotonic(), &context.options.timings);
@@ -102,7 +101,7 @@ impl Inventory {
     /// Saves the inventory's position after every `RUNS_PER_POSITION` consecutive runs that compared pages.
     async fn store_position(&mut self, context: &Context, schedule: &Schedule) -> Result<(), ServiceError> {
         self.busy_runs = if schedule.running.is_empty() { 0 } else { self.busy_runs + 1 };
-        if self.busy_runs < RUNS_PER_POSITION || !context.features()?.has(Feature::InventoryPosition) {
+        if self.busy_runs < RUNS_PER_POSITION {
             return Ok(());
         }
         self.busy_runs = 0;
@@ -176,8 +175,9 @@ async fn condemn(
 ) -> Result<(), ServiceError> {
     {
         let view = context.group.view();
-        // If the namespace is empty, the metadata servers may have lost their data, so nothing is deleted.
-        if cluster::has_only_the_root(&*view).map_err(broken)? {
+        // If the namespace is empty, the metadata servers may have lost their data, so nothing is deleted. Nor is
+        // anything deleted while an upgrade can be rolled back.
+        if cluster::has_only_the_root(&*view).map_err(broken)? || way_back::until(&*view).map_err(broken)?.is_some() {
             return Ok(());
         }
         let mut found = BTreeMap::new();
@@ -238,7 +238,7 @@ async fn compare_page(
     .await?;
     comparison.is_complete &= missing.len() < max_missing;
     let damaged = missing.into_iter().map(|block| (block, disk)).collect();
-    comparison.missed += repair::record_findings(context, RequestId::random(), damaged).await?;
+    comparison.missed += repair::record_findings(context, RequestId::NONE, damaged).await?;
     comparison.after = upto;
     Ok(orphans)
 }
@@ -358,7 +358,6 @@ mod tests {
     /// Creates a state in which a file references these blocks.
     fn referring(blocks: &[u8]) -> Machine {
         let mut machine = Machine::with(4, 1);
-        machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
         let session = machine.open_session();
         let inode = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
         let extents = (0..).zip(blocks).map(|(offset, first)| {

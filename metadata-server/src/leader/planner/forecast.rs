@@ -174,8 +174,7 @@ impl Forecast<'_> {
                 pool.code().is_some() && size.in_pool(block.pool, default) < size.in_pool(*pool, default)
             };
             let keeps_replicas = |pool: &PoolId| {
-                let may_keep = proposal.can_keep_replicas && can_stand_in(self.table, block.pool, *pool);
-                may_keep && block.pool.code().is_none() && shards_are_larger(pool)
+                can_stand_in(self.table, block.pool, *pool) && block.pool.code().is_none() && shards_are_larger(pool)
             };
             let pools: Vec<PoolId> =
                 to.new_pools.iter().copied().filter(|pool| ready.contains(pool) && !keeps_replicas(pool)).collect();

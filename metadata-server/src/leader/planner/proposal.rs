@@ -10,7 +10,6 @@ use cairn_proto::storage_class::StorageClass;
 use crate::leader::replication::pool_use::PoolUse;
 use crate::namespace::block_sample::{self, Destination};
 use crate::namespace::command::{Action, Command};
-use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::{self, cluster, folder_pools};
 use crate::placement::PlacementDisk;
 use crate::storage::{ReadView, StorageError, Transaction};
@@ -23,8 +22,6 @@ pub(super) struct Proposal {
     pub(super) changed: Settings,
     /// Whether the change only restores full weights, or only cancels conversions. Such a change is never refused.
     pub(super) is_reset: bool,
-    /// Whether the feature level lets a block stay replicated if its shards would be larger.
-    pub(super) can_keep_replicas: bool,
 }
 
 /// What decides where the data ends up.
@@ -68,8 +65,7 @@ impl Proposal {
             then.iter().zip(&unchanged.destinations).all(|(new, old)| new.new_pools.is_subset(&old.new_pools));
         let is_reset = undrains || (directory.is_some() && adds_nothing);
         let changed = Settings::read(&proposed, disks, directory, then)?;
-        let can_keep_replicas = Features::read(view)?.has(Feature::RevisedWaiting);
-        Ok(Self { blocks, unchanged, changed, is_reset, can_keep_replicas })
+        Ok(Self { blocks, unchanged, changed, is_reset })
     }
 
     /// Returns the share by which the sample may overstate the data that the change converts: two standard deviations.

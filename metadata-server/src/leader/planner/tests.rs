@@ -14,7 +14,6 @@ use super::forecast::{Forecast, Space};
 use super::proposal::Proposal;
 use super::sizes::sources;
 use crate::namespace::command::{Action, NewSnapshot};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::test_kit::builders::{inline_extent, whole_block};
 use crate::namespace::test_kit::machine::Machine;
 use crate::namespace::{block_sample, cluster};
@@ -38,7 +37,6 @@ impl Cluster {
     /// Creates a server for each letter, which names its failure domain.
     fn of(domains: &str) -> Self {
         let (mut machine, mut disks) = (Machine::with(PARTITIONS, 3), Vec::new());
-        machine.raise_to(Feature::StorageClasses.level());
         for (number, domain) in (1u32..).zip(domains.chars()) {
             machine.register(number.into(), &format!("c{number}"), &[number.into()]);
             disks.push(PlacementDisk { failure_domain: domain.into(), ..disk_on(number, number) });
@@ -150,9 +148,6 @@ fn a_full_cluster_may_convert_unless_the_replaced_blocks_are_retained() {
 #[test]
 fn compression_counts_and_blocks_whose_shards_would_be_larger_stay() {
     let mut cluster = Cluster::of("abcdef");
-    cluster.stored_bytes = Some(MIB / 5);
-    assert!(!cluster.fits(coded(1), 100), "at this feature level, the data grows");
-    cluster.machine.raise_to(Feature::RevisedWaiting.level());
     for (stored_bytes, moved_mib) in [(Some(MIB / 2), 301), (Some(MIB / 5), 0), (None, 451)] {
         cluster.stored_bytes = stored_bytes;
         let outcome = cluster.plan(coded(1), 1000);

@@ -1,4 +1,4 @@
-//! The worker that counts what existed before an upgrade, and carries changes in very deep trees to the root.
+//! The worker that carries changes of the usage in very deep trees to the root.
 
 use std::time::Duration;
 

@@ -145,17 +145,14 @@ impl NewOwners<'_> {
         let may_keep = self.selection.may_keep(from, block.pool);
         if may_keep || !lenders.is_empty() {
             let message = typed!(ChunkRequest::EncodeIfSmaller { table, block, at_least, from });
-            let declined = match (ask(transport, at.address, REQUEST_TIMEOUT, &message).await, lenders.first()) {
-                (Ok(true), _) => return Ok(Outcome::Stored),
-                (Err(error), _) if !error.is_unsupported() => return Err(failed(error)),
-                (Ok(false), Some(lender)) if !may_keep => Some(Err(headroom.at_floor(*lender, false))),
-                (Ok(false), _) => Some(Ok(Outcome::Kept)),
-                (Err(_), lender) => lender.map(|_| Err(Obstacle::Outdated(at.name.clone()))),
-            };
-            if let Some(result) = declined {
-                loans.cancel(lenders, lent);
-                return result;
+            if ask(transport, at.address, REQUEST_TIMEOUT, &message).await.map_err(failed)? {
+                return Ok(Outcome::Stored);
             }
+            loans.cancel(lenders, lent);
+            return match lenders.first() {
+                Some(lender) if !may_keep => Err(headroom.at_floor(*lender, false)),
+                _ => Ok(Outcome::Kept),
+            };
         }
         let message = typed!(ChunkRequest::Encode { table, block, at_least, from });
         ask(transport, at.address, REQUEST_TIMEOUT, &message).await.map(|()| Outcome::Stored).map_err(failed)

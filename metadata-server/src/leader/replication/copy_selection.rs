@@ -14,7 +14,6 @@ use super::obstacle::Obstacle;
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::namespace::condemned;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::freed_blocks::{Moved, is_freed};
 use crate::storage::{ReadView, StorageError};
 
@@ -36,7 +35,6 @@ pub(super) struct Selection {
     pub(super) obstacle: Option<Obstacle>,
     /// Whether a block was passed over only because earlier loans are still open.
     pub(super) is_paced: bool,
-    can_keep_replicas: bool,
     pub(super) loans: Loans,
     /// For the pools that were needed so far, the bytes that each disk stores of a GiB of data.
     shares: BTreeMap<PoolId, BTreeMap<DiskId, u64>>,
@@ -50,7 +48,6 @@ impl Selection {
             blocks: BTreeMap::new(),
             obstacle: None,
             is_paced: false,
-            can_keep_replicas: context.features()?.has(Feature::RevisedWaiting),
             loans: leader.loans.clone(),
             shares: BTreeMap::new(),
         })
@@ -83,7 +80,7 @@ impl Selection {
 
     /// Returns whether a block may stay in the pool `from` if it would be larger in the pool `to`.
     pub(super) fn may_keep(&self, from: PoolId, to: PoolId) -> bool {
-        self.can_keep_replicas && can_stand_in(&self.table, from, to)
+        can_stand_in(&self.table, from, to)
     }
 
     /// Returns the owners of a block, of which there is at least one.

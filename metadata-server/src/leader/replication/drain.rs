@@ -17,7 +17,6 @@ use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::planner;
 use crate::namespace::command::{Action, Outcome};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
 use crate::placement::{PlacementDisk, may_drain};
 
@@ -45,7 +44,6 @@ pub(crate) async fn weight_actions(
     of: Vec<Weighed>,
     percent: u32,
 ) -> Result<Vec<Action>, ServiceError> {
-    context.require(Feature::Weights)?;
     if percent > FULL_WEIGHT {
         return Err(invalid(format!("the weight cannot exceed the full capacity, but {percent}% was given")));
     }
@@ -97,7 +95,6 @@ pub(crate) async fn remove(
     request: RequestId,
     name: String,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::Weights)?;
     let of = Weighed::Server(name.clone());
     disks_of(&leader.chunk_servers.servers(), &of)?;
     if weights::weight_of(&*context.fresh_view().await?, &of).map_err(broken)? > 0 {

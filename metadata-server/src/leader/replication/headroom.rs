@@ -144,8 +144,7 @@ impl Headroom {
     }
 }
 
-/// Tells the disks that they lend space to a block. A failure shows when the block is stored, and a server of an older
-/// version has no floor.
+/// Tells the disks that they lend space to a block. A failure shows when the block is stored.
 pub(crate) async fn announce_loans(
     transport: &dyn Transport,
     table: &PartitionTable,

@@ -16,8 +16,6 @@ pub(crate) enum Obstacle {
     Down(String),
     /// The pool needs this many servers.
     TooFewServers(u8),
-    /// This server lacks a request that the work needs.
-    Outdated(String),
     /// A request has failed with this error.
     Failed(String),
 }
@@ -31,7 +29,6 @@ impl Obstacle {
             }
             Self::Down(server) => format!("{server} is down or has a failed disk"),
             Self::TooFewServers(width) => format!("too few disks are assigned for {width} replicas or shards"),
-            Self::Outdated(server) => format!("{server} runs an older version"),
             Self::Failed(error) => error.clone(),
         }
     }
@@ -45,7 +42,6 @@ impl Obstacle {
             }
             Self::Down(_) => "start or replace it, or run `cairnctl repair` if other servers can take over",
             Self::TooFewServers(_) => "add a chunk server, unless a repair or the placement is in progress",
-            Self::Outdated(_) => "upgrade it",
             Self::Failed(_) => "if this persists, see the server's log and run `cairnctl fsck`",
         }
     }

@@ -228,11 +228,6 @@ pub(crate) async fn install(
     Ok(Some(base))
 }
 
-/// Increments the table's epoch without changing any row, so that clients fetch the table again.
-pub(crate) async fn renew(context: &Context, base: TableEpoch) -> Result<(), ServiceError> {
-    context.propose(Action::InstallRows { base, rows: Vec::new() }).await.map(drop)
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_proto::ids::ChunkNodeId;

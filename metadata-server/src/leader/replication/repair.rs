@@ -14,12 +14,11 @@ use cairn_proto::protocol::chunk_control::RepairTask;
 use futures::future::join_all;
 
 use super::repair_tasks::RepairInputs;
-use super::replica_probe::{Probe, probe};
+use super::replica_probe::probe;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
@@ -120,7 +119,7 @@ pub(crate) async fn record_findings(
 }
 
 /// Records the replicas that a chunk server reports as repaired. Each replica has a generation, a number that shows
-/// when the replica was stored. If block garbage collection is enabled, each entry of the repair queue specifies a
+/// when the replica was stored. Each entry of the repair queue specifies a
 /// minimum generation. A replica below that minimum does not count as repaired, because garbage collection may still
 /// delete it.
 pub(crate) async fn record_reported(
@@ -129,13 +128,9 @@ pub(crate) async fn record_reported(
     request: RequestId,
     repaired: Vec<(BlockId, DiskId)>,
 ) -> Result<(), ServiceError> {
-    if !context.features()?.has(Feature::BlockGc) {
-        return record_repair(context, leader, request, repaired).await;
-    }
     let table = context.partition_table()?;
-    let (newest, mut replicas, unsure) = {
+    let (mut replicas, unsure) = {
         let view = context.group.view();
-        let newest = condemned::watermark(&*view).map_err(broken)?.generation;
         let (mut replicas, mut unsure) = (Vec::new(), BTreeMap::<DiskId, Vec<(BlockId, Generation)>>::new());
         let mut gone = Vec::new();
         for (block, disk) in repaired {
@@ -146,7 +141,7 @@ pub(crate) async fn record_reported(
             }
         }
         leader.repair.finished(&gone);
-        (newest, replicas, unsure)
+        (replicas, unsure)
     };
     let table = &table;
     let responses = unsure.into_iter().map(|(disk, blocks)| async move {
@@ -154,31 +149,13 @@ pub(crate) async fn record_reported(
         (disk, blocks, response)
     });
     for (disk, blocks, response) in join_all(responses).await {
-        let held = match response {
-            Probe::Replicas(held) => held,
-            Probe::Unknown => vec![Some(newest); blocks.len()],
-            Probe::NoResponse => continue,
-        };
+        let Some(held) = response else { continue };
         let found = blocks.iter().zip(held).filter_map(|((block, _), held)| Some((*block, disk, held?)));
         replicas.extend(found);
     }
     for batch in replicas.chunks(PER_PROPOSAL) {
         context.group.propose(request, Action::RecordRepaired { repaired: batch.to_vec() }).await?;
         leader.repair.finished(&batch.iter().map(|(block, disk, _)| (*block, *disk)).collect::<Vec<_>>());
-    }
-    Ok(())
-}
-
-/// Removes replicas from the queue.
-async fn record_repair(
-    context: &Context,
-    leader: &Leader,
-    request: RequestId,
-    repaired: Vec<(BlockId, DiskId)>,
-) -> Result<(), ServiceError> {
-    for batch in repaired.chunks(PER_PROPOSAL) {
-        context.group.propose(request, Action::RecordRepair { repaired: batch.to_vec() }).await?;
-        leader.repair.finished(batch);
     }
     Ok(())
 }
@@ -268,5 +245,9 @@ async fn drop_obsolete(
     let table = context.partition_table()?;
     entries.retain(|(block, disk)| table.row_of(block).is_some_and(|row| !row.owns(*disk)));
     tracing::info!(entries = entries.len(), "dropping repairs of replicas that the partition table no longer requires");
-    record_repair(context, leader, RequestId::random(), entries).await
+    for batch in entries.chunks(PER_PROPOSAL) {
+        context.propose(Action::RecordRepair { repaired: batch.to_vec() }).await?;
+        leader.repair.finished(batch);
+    }
+    Ok(())
 }

@@ -11,36 +11,23 @@ use cairn_proto::typed;
 
 use crate::leader::context::Context;
 
-/// The timeout of the request. It is short, because a commit or a heartbeat waits for the response.
+/// The timeout of the request. It is short, because a heartbeat waits for the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The result of asking for the replicas on a disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
-    /// The generation of each replica, or None if the disk does not have the block.
-    Replicas(Vec<Option<Generation>>),
-    /// The server runs an older version that cannot report generations. Such a server never deletes blocks.
-    Unknown,
-    /// The server does not respond.
-    NoResponse,
-}
 
 /// Asks a chunk server which of the given blocks are stored on `disk`. The partition table must assign these blocks to
 /// `disk`. For each block, the caller passes a minimum generation. Garbage collection uses generations to tell new
 /// replicas from old replicas that it may delete. If a stored replica has a lower generation, the server raises the
-/// replica's generation to that minimum.
+/// replica's generation to that minimum. Returns the generation of each replica that exists, or `None` if the server
+/// does not respond.
 pub(crate) async fn probe(
     context: &Context,
     table: &PartitionTable,
     disk: DiskId,
     blocks: Vec<(BlockId, Generation)>,
-) -> Probe {
-    let Some(location) = table.disks.get(&disk) else { return Probe::NoResponse };
+) -> Option<Vec<Option<Generation>>> {
+    let location = table.disks.get(&disk)?;
     let count = blocks.len();
     let message = typed!(ChunkRequest::Held { table: table.epoch, disk, blocks });
-    match ask(&*context.transport, location.address, REQUEST_TIMEOUT, &message).await {
-        Ok(replicas) if replicas.len() == count => Probe::Replicas(replicas),
-        Err(error) if error.is_unsupported() => Probe::Unknown,
-        Ok(_) | Err(_) => Probe::NoResponse,
-    }
+    let replicas = ask(&*context.transport, location.address, REQUEST_TIMEOUT, &message).await.ok()?;
+    (replicas.len() == count).then_some(replicas)
 }

@@ -70,11 +70,11 @@ impl Default for TableAnswers {
 
 impl TableAnswers {
     /// Returns the response for a process that has the table `known`: the changes if there are any, or else the whole
-    /// table. Without `known`, it is always the whole table.
+    /// table. The epoch 0 always gets the whole table.
     pub(crate) fn get<R: Serialize>(
         &self,
         key: AnswerKey,
-        known: Option<TableEpoch>,
+        known: TableEpoch,
         changes: impl FnOnce() -> Option<R>,
         whole: impl FnOnce() -> R,
     ) -> Result<Answer, ServiceError> {
@@ -83,10 +83,10 @@ impl TableAnswers {
         if old.table != key.table || (old.servers != key.servers && key.now >= old.now + key.max_age) {
             *answers = Answers { key, ..Answers::default() };
         }
-        if let Some(answer) = known.and_then(|known| answers.changes.get(&known)) {
+        if let Some(answer) = answers.changes.get(&known) {
             return Ok(answer.clone());
         }
-        if let Some(known) = known
+        if known != TableEpoch(0)
             && let Some(changes) = changes()
         {
             if answers.changes.len() == CACHED_CHANGES {
@@ -146,7 +146,7 @@ mod tests {
                 Some(known)
             };
             let key = AnswerKey { table, servers: Some(servers), now, max_age };
-            let answer = answers.get(key, Some(TableEpoch(known)), changes, || 0).unwrap();
+            let answer = answers.get(key, TableEpoch(known), changes, || 0).unwrap();
             assert_eq!(answer.header, Answer::message(&known).unwrap().header);
             is_encoded
         };

@@ -76,7 +76,6 @@ impl Cached {
             epoch: table.epoch,
             rows: partitions.into_iter().map(|partition| (partition, table.row(partition).clone())).collect(),
             disks: disks.collect(),
-            allows_compression: table.allows_compression,
             digest: *self.digest.get_or_insert_with(|| table.digest()),
         })
     }

@@ -12,7 +12,6 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
-use crate::namespace::feature_level::Feature;
 
 /// The number of expiry checks between two synchronizations of the in-memory sessions with the replicated state.
 const CHECKS_PER_SYNC: u64 = 5;
@@ -66,7 +65,6 @@ impl Worker for SessionExpiry {
             return result;
         }
         let now = confirm_service(context, leader).await.map_err(Failure::expected)?;
-        let timeout = timings.silence_limit(context.features()?.has(Feature::Claims));
         for session in leader.sessions.silent(timings.lock_timeout(), now) {
             // A client that returns reports its reservation again.
             if leader
@@ -76,7 +74,7 @@ impl Worker for SessionExpiry {
             {
                 leader.reserve.end(session);
             }
-            if let Err(error) = session_end::expire_if_silent(context, leader, session, timeout).await {
+            if let Err(error) = session_end::expire_if_silent(context, leader, session, timings.session_timeout).await {
                 result = Err(Failure::new(format!("session {session}: {error}")));
             }
         }

@@ -18,8 +18,8 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// The period in which recalls are counted.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
 
-/// The entries of a report, or `None` for a client whose release cannot report.
-pub(crate) type Entries = Option<Arc<[(LoadSource, Load)]>>;
+/// The entries of a report.
+pub(crate) type Entries = Arc<[(LoadSource, Load)]>;
 
 /// The watches during one leader's term.
 #[derive(Default)]
@@ -120,7 +120,7 @@ mod tests {
         assert!(!watch.covers("a", Duration::ZERO));
         assert_eq!(watch.sample(Some("a"), Duration::ZERO).ready_in, FIRST_REPORTS);
         assert_eq!([watch.covers("a", TICK), watch.covers("b", TICK)], [true, false]);
-        watch.report(SessionId(1), None, Duration::ZERO);
+        watch.report(SessionId(1), Entries::default(), Duration::ZERO);
         watch.recalled(SessionId(1), [InodeId(5)].into_iter(), Duration::ZERO);
         let times = [RECALL_PERIOD - TICK, RECALL_PERIOD, REPORT_LIFETIME - TICK, REPORT_LIFETIME];
         let left = times.map(|now| watch.sample(None, now)).map(|sample| (sample.recalls.len(), sample.reports.len()));

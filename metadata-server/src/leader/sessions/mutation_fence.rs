@@ -20,7 +20,6 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::cluster;
-use crate::namespace::feature_level::Feature;
 use crate::storage::ReadView;
 
 /// A request is parked when the exclusive recall that it waits for has reached this age, or when it has waited this long
@@ -39,7 +38,7 @@ const RECALLS_PER_LOCK: usize = 256;
 pub(crate) struct WaitLimit {
     /// The time at which the caller gives up.
     pub(crate) deadline: Instant,
-    /// The key under which the request may be parked, if its client understands the response `Busy`.
+    /// The key under which the request may be parked, if its response can be `Busy`.
     key: Option<Key>,
     is_parked: AtomicBool,
     /// The request's place among those that take turns with it.
@@ -88,7 +87,7 @@ impl WaitLimit {
         if place.is_first() {
             return Ok(true);
         }
-        let key = self.parking_key(context)?;
+        let key = self.key;
         let until = if key.is_some() { self.deadline.min(Instant::now() + PARK_AFTER) } else { self.deadline };
         if let Ok(is_first) = tokio::time::timeout_at(until, place.reach_front()).await {
             return Ok(is_first);
@@ -103,12 +102,6 @@ impl WaitLimit {
     /// Lets the next request continue before this request has ended.
     pub(crate) fn leave_queue(&self) {
         *self.place.lock() = None;
-    }
-
-    /// Returns the key under which the request may be parked.
-    fn parking_key(&self, context: &Context) -> Result<Option<Key>, ServiceError> {
-        // A client takes a mutation back with an empty batch, which needs the operation log.
-        Ok(if self.key.is_some() && context.features()?.has(Feature::OperationLog) { self.key } else { None })
     }
 }
 
@@ -183,7 +176,7 @@ impl MutationFence {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
         }
-        let key = wait_limit.parking_key(context)?;
+        let key = wait_limit.key;
         match (self.wait(&*context.clock, wait_limit.deadline, key.is_some()).await?, key) {
             (Some(keep_open), _) => return Ok(keep_open),
             (None, Some(key)) => self.park(context, wait_limit, key),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_proto::ids::SessionId;
+use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
@@ -14,8 +14,8 @@ use super::leases::Leases;
 use super::turn_queues::QueuePlace;
 use crate::lease::MutationId;
 
-/// A session and the ticket that wakes one of its requests.
-pub(crate) type Key = (SessionId, u64);
+/// A session and one of its requests.
+pub(crate) type Key = (SessionId, RequestId);
 
 /// The parked requests during one leader's term.
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl ParkedRequests {
 
     fn take(&self, session: SessionId) -> Vec<SessionEvent> {
         let mut state = self.0.lock();
-        let due = state.due.extract_if((session, 0)..=(session, u64::MAX), |_| true);
-        due.take(tunables().recalls_per_poll).map(|(_, ticket)| SessionEvent::Wake(ticket)).collect()
+        let due = state.due.extract_if((session, RequestId(0))..=(session, RequestId(u64::MAX)), |_| true);
+        due.take(tunables().recalls_per_poll).map(|(_, request)| SessionEvent::Wake(request)).collect()
     }
 }

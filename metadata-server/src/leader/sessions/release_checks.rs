@@ -3,10 +3,11 @@
 //! therefore delays only the request that waits for the response, and the client does not lose its leases.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
-use cairn_proto::protocol::metadata::{SessionEvent, release_check_ticket};
+use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -25,25 +26,16 @@ struct Check {
     waiter: oneshot::Sender<bool>,
 }
 
-/// Removes a check when its request ends.
-struct Pending<'c>(&'c ReleaseChecks, (SessionId, u64));
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.0.done(self.1.0, self.1.1, false);
-    }
-}
-
 impl ReleaseChecks {
     /// Sends a check and waits for the response. The check is sent again at the interval `redeliver`, because the poll
     /// response that carries the check can be lost. Returns whether the client cannot pass on its retained locks.
     pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) -> bool {
         // The ID of the check is random, so that a late response to a previous leader's check does not match any check
         // of this leader.
-        let key = (session, release_check_ticket(RequestId::random()));
+        let key = (session, RequestId::random().0);
         let (waiter, mut done) = oneshot::channel();
         self.0.lock().insert(key, Check { inode, is_due: true, waiter });
-        let _pending = Pending(self, key);
+        let _pending = DropGuard::new(key, |key| drop(self.0.lock().remove(&key)));
         loop {
             leases.session_notify(session).notify_waiters();
             if let Ok(is_kept) = tokio::time::timeout(redeliver, &mut done).await {
@@ -68,11 +60,9 @@ impl ReleaseChecks {
         due.take(tunables().recalls_per_poll).map(deliver).collect()
     }
 
-    /// Removes a check, usually because the session has responded.
-    pub(crate) fn done(&self, session: SessionId, ticket: u64, is_kept: bool) {
-        if let Some(check) = self.0.lock().remove(&(session, ticket)) {
-            // The request may have ended.
-            let _ = check.waiter.send(is_kept);
-        }
+    /// Passes on a session's response. Returns false if the ticket belongs to no outstanding check.
+    pub(crate) fn done(&self, session: SessionId, ticket: u64, is_kept: bool) -> bool {
+        // The request may have ended, so the send may fail.
+        self.0.lock().remove(&(session, ticket)).map(|check| check.waiter.send(is_kept)).is_some()
     }
 }

@@ -1,9 +1,8 @@
 //! The worker that derives the budget of the write reserve from the free space that the disks report.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_proto::ids::{PoolId, TableEpoch};
+use cairn_proto::ids::TableEpoch;
 use cairn_proto::limits::KEEP_ALIVE_INTERVAL;
 
 use crate::leader::leadership::Term;
@@ -29,11 +28,8 @@ impl Worker for ReserveBudget {
         if let Some(live) = leader.chunk_servers.reserves(timeout, is_in_table, context.clock.monotonic()) {
             let input = (table.epoch, Reserves::of(&live));
             if self.computed_for.as_ref() != Some(&input) {
-                // If a directory's own pool has no free space, clients use the fallback pool. Those of 0.5.0 and earlier
-                // always use the default pool.
-                let pools = BTreeSet::from([PoolId::DEFAULT, table.fallback_pool()]);
-                let budgets = pools.into_iter().map(|pool| input.1.budget(table.rows_of(pool)));
-                leader.reserve.set_budget(budgets.min().unwrap_or(0));
+                // If a directory's own pool has no free space, clients use the fallback pool.
+                leader.reserve.set_budget(input.1.budget(table.rows_of(table.fallback_pool())));
                 self.computed_for = Some(input);
             }
         }

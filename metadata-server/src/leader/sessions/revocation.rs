@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 
 use super::outage_watch::confirm_service;
-use super::session_end;
 use crate::leader::context::Context;
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 
-/// Revokes the disputed leases of one session in each run. If the feature level has no claims, evicts the session.
+/// Revokes the disputed leases of one session in each run.
 #[derive(Default)]
 pub(crate) struct LeaseRevocation {
     /// The session whose leases have run out. The field stays set until the run succeeds.
@@ -58,17 +56,9 @@ impl LeaseRevocation {
             }
             let Some(first) = self.decided.first() else { return Ok(()) };
             let count = self.decided.len();
-            if context.features()?.has(Feature::Claims) {
-                tracing::warn!(
-                    %session, count, %first,
-                    "a client did not release exclusive leases in time; revoking them"
-                );
-                context.propose(Action::RevokeLeases { session, inodes: self.decided.clone() }).await?;
-                metrics::counter!(names::LEASE_REVOCATIONS).increment(count as u64);
-            } else {
-                tracing::warn!(%session, "a client did not release an exclusive lease in time; ending its session");
-                session_end::evict(context, leader, RequestId::random(), session).await?;
-            }
+            tracing::warn!(%session, count, %first, "a client did not release exclusive leases in time; revoking them");
+            context.propose(Action::RevokeLeases { session, inodes: self.decided.clone() }).await?;
+            metrics::counter!(names::LEASE_REVOCATIONS).increment(count as u64);
             leader.leases.revoked(session, &std::mem::take(&mut self.decided), context.clock.monotonic());
         }
     }

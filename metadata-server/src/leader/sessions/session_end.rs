@@ -12,7 +12,6 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 
 /// Ends a session in the replicated state, even if it has expired, and then wakes all requests that wait for the
 /// session. The client must no longer be using any lease: either the client has closed the session, or the leases have
@@ -106,10 +105,10 @@ pub(crate) async fn expire_if_silent(
         return Ok(());
     }
     leader.sessions.set_expiring(session, true);
-    let (silence, features) = (overdue.silence, context.features()?);
-    let may_resume = features.has(Feature::Claims) && !transitions.evicted.contains(&session);
+    let silence = overdue.silence;
+    let may_resume = !transitions.evicted.contains(&session);
     let is_early = !overdue.is_superseded && silence <= context.options.timings.session_timeout;
-    if may_resume && is_early && features.has(Feature::LockExpiry) {
+    if may_resume && is_early {
         tracing::warn!(%session, ?silence, "releasing the locks of an unresponsive client");
         context.propose(Action::ExpireLocks { session }).await?;
         // An earlier proposal, whose outcome was unknown, may have ended the session.

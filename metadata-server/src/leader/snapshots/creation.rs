@@ -1,6 +1,6 @@
 //! Proposes a new snapshot or a new name for one, and explains why the state machine has refused it.
 
-use cairn_proto::ids::{SnapshotId, SnapshotUuid};
+use cairn_proto::ids::{RequestId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 
@@ -9,22 +9,32 @@ use crate::leader::context::{Context, unexpected};
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 
 /// Creates a snapshot of what the cluster has stored.
-pub(crate) async fn create(context: &Context, new: NewSnapshot) -> Result<SnapshotId, ServiceError> {
-    propose(context, new.name.clone(), Action::CreateSnapshot(new)).await
+pub(crate) async fn create(
+    context: &Context,
+    request: RequestId,
+    new: NewSnapshot,
+) -> Result<SnapshotId, ServiceError> {
+    propose(context, request, new.name.clone(), Action::CreateSnapshot(new)).await
 }
 
 /// Gives a snapshot a new name and UUID.
 pub(crate) async fn rename(
     context: &Context,
+    request: RequestId,
     snapshot: SnapshotId,
     name: String,
     uuid: SnapshotUuid,
 ) -> Result<(), ServiceError> {
-    propose(context, name.clone(), Action::RenameSnapshot { snapshot, name, uuid }).await.map(drop)
+    propose(context, request, name.clone(), Action::RenameSnapshot { snapshot, name, uuid }).await.map(drop)
 }
 
-async fn propose(context: &Context, name: String, action: Action) -> Result<SnapshotId, ServiceError> {
-    let reason = match context.propose(action).await? {
+async fn propose(
+    context: &Context,
+    request: RequestId,
+    name: String,
+    action: Action,
+) -> Result<SnapshotId, ServiceError> {
+    let reason = match context.group.propose(request, action).await? {
         Outcome::Snapshot(Ok(id)) => return Ok(id),
         Outcome::Snapshot(Err(FsError::Exists)) => {
             format!("the directory already has a snapshot named {name:?}; choose another name or delete that snapshot")

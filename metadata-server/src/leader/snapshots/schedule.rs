@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_admin::snapshot_retention;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{InodeId, SnapshotUuid};
+use cairn_proto::ids::{InodeId, RequestId, SnapshotUuid};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::snapshots::{Schedule, SnapshotStatus, name_for_time};
 use futures::future::join_all;
@@ -181,7 +181,12 @@ async fn create(
     let need = need.map_err(broken)?;
     if need == Need::Snapshot {
         let (name, uuid) = (name_for_time(now), SnapshotUuid::random());
-        creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: true, manager: None }).await?;
+        creation::create(
+            context,
+            RequestId::NONE,
+            NewSnapshot { directory, name, uuid, is_scheduled: true, manager: None },
+        )
+        .await?;
     }
     Ok(need)
 }

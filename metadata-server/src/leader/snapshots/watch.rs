@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::snapshots::{SnapshotStatus, is_for_watch, name_for_watch};
 use futures::future::try_join_all;
@@ -15,7 +15,6 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, NewSnapshot};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::activity::ChangeSearch;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::{access, holds};
@@ -29,10 +28,10 @@ const SNAPSHOTS_PER_RUN: usize = 1024;
 /// Handles `SnapshotRequest::Watch`. All watchers of a directory share its snapshots.
 pub(crate) async fn current(
     context: &Context,
+    request: RequestId,
     mut directory: InodeId,
     client: &str,
 ) -> Result<SnapshotStatus, ServiceError> {
-    context.require(Feature::Holds)?;
     let view = context.fresh_view().await?;
     if directory == InodeId::ROOT {
         let grant = access::grant_of(&*view, client).map_err(broken)?;
@@ -43,7 +42,8 @@ pub(crate) async fn current(
     }
     let (name, uuid) = name_for_watch();
     let id =
-        creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None }).await?;
+        creation::create(context, request, NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None })
+            .await?;
     let created = catalog::status(&*context.group.view(), id).map_err(broken)?;
     created.ok_or_else(|| unavailable("the snapshot was deleted right after its creation; try again"))
 }
@@ -126,7 +126,7 @@ mod tests {
         // The old versions of other files now go to the shared history, where each takes between 4 and 64 reads.
         Tunables { coverage_records: 2, ..Tunables::PRODUCTION }.install();
         for (count, is_current) in [(READS_PER_STEP / 64, true), (READS_PER_STEP / 4, false)] {
-            let mut machine = Machine::at_level(Feature::Holds.level());
+            let mut machine = Machine::new();
             let directories = make(&mut machine, ROOT, &NewNode::Directory, 2);
             let (files, session) = (make(&mut machine, directories[1], &NewNode::File, count), machine.open_session());
             take_snapshot(&mut machine, directories[0]);
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_run_learns_of_a_limited_number_of_snapshots_and_each_gets_its_whole_grace() {
-        let (mut machine, mut cleanup) = (Machine::at_level(Feature::Holds.level()), WatchCleanup::default());
+        let (mut machine, mut cleanup) = (Machine::new(), WatchCleanup::default());
         for directory in make(&mut machine, ROOT, &NewNode::Directory, SNAPSHOTS_PER_RUN + 1) {
             take_snapshot(&mut machine, directory);
         }

@@ -20,7 +20,6 @@ use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::pool_use::root_class;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, Outcome, TrashChange};
-use crate::namespace::feature_level::Feature;
 use crate::namespace::trash::victims;
 use crate::namespace::{cluster, condemned, trash};
 
@@ -66,19 +65,14 @@ impl Worker for TrashExpiry {
         let (batch, available) = (tunables().garbage_batch, leader.metadata_space.lasting_bytes());
         let excess = self.entry_limit.excess(summary.entries, available, context.clock.monotonic());
         let (lacks_space, has_due) = (self.wanted_bytes > 0 && summary.bytes > 0, is_due()?);
-        // Below this level, an entry cannot leave a trace, so only the order of age lets a restore notice its loss.
-        let can_choose = context.features()?.has(Feature::LastVersions);
         let by_age = |limit, early| TrashChange::Expire { now, limit, early };
         if has_due {
             self.propose(context, by_age(batch, None), None).await?;
-        } else if lacks_space && can_choose {
-            self.evict_for_space(context, now).await?;
         } else if lacks_space {
-            let change = by_age(batch, Some((TrashPressure::Space, self.wanted_bytes)));
-            self.propose(context, change, None).await?;
+            self.evict_for_space(context, now).await?;
         } else if excess == 0 {
             return Ok(Next::Idle);
-        } else if !can_choose || !self.evict_for_number(context, now, excess).await? {
+        } else if !self.evict_for_number(context, now, excess).await? {
             self.propose(context, by_age(batch.min(excess), Some((TrashPressure::Entries, u64::MAX))), None).await?;
         }
         // Entries that have become due since `now` wait for the next interval, so that they share a command.

@@ -40,14 +40,9 @@ impl<'t, T: Sync> Runner<'t, T> {
                 let begun = clock.monotonic();
                 status.lock().begin();
                 let result = worker.run(term).await;
-                let Some(delay) = end_run((W::NAME, W::TASK, W::INTERVAL), &status, begun..clock.monotonic(), result)
-                else {
-                    break;
-                };
+                let delay = end_run((W::NAME, W::TASK, W::INTERVAL), &status, begun..clock.monotonic(), result);
                 worker.wait(term, delay).await;
             }
-            status.lock().finish();
-            std::future::pending().await
         });
         self.loops.push_back((W::NAME, work));
         self
@@ -76,19 +71,18 @@ fn end_run(
     status: &Mutex<Record>,
     run: Range<Duration>,
     result: Result<Next, Failure>,
-) -> Option<Duration> {
+) -> Duration {
     let took = run.end.saturating_sub(run.start);
     let failure = result.as_ref().err().map(|failure| (failure.message.as_str(), failure.is_expected));
     status.lock().end(run.end, took, failure);
     metrics::counter!(names::WORKER_RUNS).increment(1);
     match result {
-        Ok(Next::Idle) => Some(interval),
-        Ok(Next::After(delay)) => Some(delay),
-        Ok(Next::Throttled { factor, min }) => Some((took * factor).min(interval).max(min)),
-        Ok(Next::Finished) => None,
+        Ok(Next::Idle) => interval,
+        Ok(Next::After(delay)) => delay,
+        Ok(Next::Throttled { factor, min }) => (took * factor).min(interval).max(min),
         Err(failure) => {
             log(name, task, &failure);
-            Some(interval)
+            interval
         }
     }
 }

@@ -71,11 +71,6 @@ impl Record {
         }
     }
 
-    /// Records that the worker will not run again.
-    pub(super) fn finish(&mut self) {
-        self.state = WorkerState::Finished;
-    }
-
     fn failing(&self, now: Duration) -> Option<FailingWorker> {
         let ((since, tolerated), (last, error)) = self.streak.zip(self.last_error.as_ref())?;
         (last.saturating_sub(since) >= tolerated).then(|| FailingWorker {

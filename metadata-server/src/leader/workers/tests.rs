@@ -67,7 +67,7 @@ async fn during<R>(runner: Runner<'_, Fixture>, test: impl Future<Output = R>) -
     }
 }
 
-/// Has the duration and the result of each run. It finishes after the last one.
+/// Has the duration and the result of each run. It pauses for a day after the last one.
 struct Scripted(VecDeque<(u64, Result<Next, Failure>)>);
 
 impl Worker<Fixture> for Scripted {
@@ -77,7 +77,7 @@ impl Worker<Fixture> for Scripted {
 
     async fn run(&mut self, fixture: &Fixture) -> Result<Next, Failure> {
         fixture.note_start(Self::NAME);
-        let (duration, result) = self.0.pop_front().unwrap_or((0, Ok(Next::Finished)));
+        let (duration, result) = self.0.pop_front().unwrap_or((0, Ok(Next::After(Duration::from_hours(24)))));
         sleep(ms(duration)).await;
         result
     }
@@ -144,7 +144,7 @@ async fn the_status_shows_runs_and_errors() {
             last_error: Some(WorkerError { ago_ms: 170, message: "second".to_owned() }),
         };
         assert_eq!(fixture.status_at(300).await, recovered);
-        assert_eq!(summary(fixture.status_at(1000).await), (WorkerState::Finished, 4, 2));
+        assert_eq!(summary(fixture.status_at(1000).await), (WorkerState::Waiting, 4, 2));
     })
     .await;
 }
@@ -187,9 +187,9 @@ async fn an_event_wakes_a_worker_early() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_or_finished_worker_does_not_affect_the_others_and_all_stop_with_the_runner() {
+async fn a_slow_worker_does_not_affect_the_others_and_all_stop_with_the_runner() {
     let fixture = Fixture::new();
-    let slow = Scripted([(250, Ok(Next::Finished))].into());
+    let slow = Scripted([(250, Ok(Next::After(Duration::from_hours(24))))].into());
     during(fixture.runner().with(slow).with(Reactive), sleep(ms(450))).await;
     sleep(ms(1000)).await;
     assert_eq!(fixture.starts_of("scripted"), [0]);

@@ -40,8 +40,6 @@ pub(crate) enum Next {
     /// The delay is `factor` times the duration of the run, which limits the load that the worker causes. The delay is
     /// at least `min` and at most the worker's [`Worker::INTERVAL`].
     Throttled { factor: u32, min: Duration },
-    /// The worker does not run again in this term.
-    Finished,
 }
 
 /// The error of a run.

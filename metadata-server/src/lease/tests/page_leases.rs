@@ -1,7 +1,5 @@
 //! Mutations that cannot change data, and the page leases that they leave.
 
-use cairn_proto::protocol::metadata::RecallOptions;
-
 use super::*;
 
 fn begin_same_data(table: &mut LeaseTable, sender: SessionId) -> MutationId {
@@ -13,7 +11,7 @@ fn begin_same_data(table: &mut LeaseTable, sender: SessionId) -> MutationId {
 
 /// Returns for each new recall of a session whether the session may keep its pages.
 fn may_keep_pages(table: &mut LeaseTable, session: SessionId) -> Vec<bool> {
-    recalls(table, session, 0).into_iter().map(|(_, ticket, ..)| RecallOptions::of(ticket).same_data).collect()
+    table.take_recalls(session, ms(0)).into_iter().map(|recall| recall.options.same_data).collect()
 }
 
 #[test]

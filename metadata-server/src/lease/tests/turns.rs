@@ -1,7 +1,6 @@
 //! Writers that take turns with the exclusive lease.
 
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::RecallOptions;
 
 use super::*;
 
@@ -15,7 +14,7 @@ fn begin_in_turn(table: &mut LeaseTable, sender: SessionId, holder: Option<Sessi
 
 /// Returns for each new recall of a session whether the session may finish its turn first.
 fn may_finish_turn(table: &mut LeaseTable, session: SessionId) -> Vec<bool> {
-    recalls(table, session, 0).into_iter().map(|(_, ticket, ..)| RecallOptions::of(ticket).after_turn).collect()
+    table.take_recalls(session, ms(0)).into_iter().map(|recall| recall.options.after_turn).collect()
 }
 
 #[test]
@@ -40,8 +39,8 @@ fn only_a_sole_waiter_allows_a_long_turn() {
             table.wait_for_turn(change)
         }
         table.need(change, &[shows(X, A)], ms(0));
-        let (_, ticket, ..) = recalls(&mut table, A, 0)[0];
-        assert_eq!((RecallOptions::of(ticket).after_turn, RecallOptions::of(ticket).sole_waiter), (true, is_alone));
+        let options = table.take_recalls(A, ms(0))[0].options;
+        assert_eq!((options.after_turn, options.sole_waiter), (true, is_alone));
     }
 }
 

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use crate::errors::internal;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
-use crate::leader::replication::replica_probe::{Probe, probe};
+use crate::leader::replication::replica_probe::probe;
 use crate::namespace;
 
 /// The number of extents in a page. With full blocks, they cover 1 GiB.
@@ -82,7 +82,7 @@ async fn ask_disks(
     let probes = Vec::from_iter(by_disk.iter().map(|(disk, names)| probe(context, table, *disk, names.clone())));
     let mut answers = BTreeMap::new();
     for (probe, (disk, names)) in join_all(probes).await.into_iter().zip(by_disk) {
-        if let Probe::Replicas(found) = probe {
+        if let Some(found) = probe {
             answers.extend(names.into_iter().zip(found).map(|((name, _), found)| ((disk, name), found.is_some())));
         }
     }

@@ -44,10 +44,8 @@ pub(super) async fn overview(
     read_state(move || {
         let mut tables = Tables { view: &*view, viewer: &viewer, entries: Vec::new(), order, limit };
         let mut sums = LoadOverview { ready_in_ms: ready_in.as_millis() as u32, ..LoadOverview::default() };
-        for (session, report) in &reports {
+        for (session, entries) in &reports {
             if viewer.client(&*view, *session)?.is_some() {
-                let entries = report.as_deref().unwrap_or_default();
-                sums.older_clients += u64::from(report.is_none());
                 sums.busy_clients += u64::from(!entries.is_empty());
                 tables.entries.extend(entries.iter().map(|(source, load)| Entry {
                     session: *session,

@@ -25,9 +25,6 @@ pub(super) async fn handle(
             let overview = load::overview(context, leader, viewer, order, MAX_LISTED.min(limit as usize)).await?;
             Some(InspectReply::Load(Box::new(overview)))
         }
-        InspectRequest::Details(path) => {
-            details::describe(context, leader, viewer, &path).await?.inode.map(Box::new).map(InspectReply::Details)
-        }
         InspectRequest::Path(path) => {
             Some(InspectReply::Path(Box::new(details::describe(context, leader, viewer, &path).await?)))
         }

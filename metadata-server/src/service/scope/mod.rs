@@ -91,7 +91,7 @@ async fn decide_apart(
         false => None,
     };
     let view = context.group.view();
-    let placeholder = MetadataRequest::Rights { session: admission.session };
+    let placeholder = MetadataRequest::Grant { session: admission.session };
     let (leader, mut own) = (leader.clone(), (admission.clone(), std::mem::replace(message, placeholder)));
     let check = move || (decide(&*view, &leader, &mut own.0, &mut own.1, hides_absent), own);
     let (absent, own) = cairn_runtime::blocking::run(check).await.map_err(internal)?;

@@ -26,14 +26,12 @@ impl Check<'_> {
     /// client's certificate.
     pub(super) fn request(&mut self, message: &mut MetadataRequest) -> Result<(), Refusal> {
         match message {
-            MetadataRequest::Mutate { mutation, taken_for, .. }
-            | MetadataRequest::MutateFor { mutation, taken_for, .. } => {
+            MetadataRequest::Mutate { mutation, taken_for, .. } => {
                 for taken in taken_for {
                     self.require(&mut taken.parent, Need::Search)?;
                 }
                 self.mutation(mutation)
             }
-            MetadataRequest::MutateInTurn { mutation, .. } => self.mutation(mutation),
             MetadataRequest::Query { query, lease, .. } => {
                 self.query(query)?;
                 *lease &= query.inode() != Some(NO_INODE);
@@ -56,13 +54,10 @@ impl Check<'_> {
             MetadataRequest::Manage { .. } => self.ensure_writable(),
             // The same holds for the right of a gateway. The state machine checks where a bucket's directory is.
             MetadataRequest::Gateway { request, .. } => match request {
-                GatewayRequest::Fetch { .. }
-                | GatewayRequest::FetchAll { .. }
-                | GatewayRequest::Settings { .. }
-                | GatewayRequest::LastMove { .. } => Ok(()),
-                GatewayRequest::AddBucket { .. }
-                | GatewayRequest::CreateBucket { .. }
-                | GatewayRequest::SetLifecycle { .. } => self.ensure_writable(),
+                GatewayRequest::FetchAll { .. } | GatewayRequest::Settings { .. } | GatewayRequest::LastMove { .. } => {
+                    Ok(())
+                }
+                GatewayRequest::CreateBucket { .. } | GatewayRequest::SetLifecycle { .. } => self.ensure_writable(),
             },
             MetadataRequest::Restore { request, .. } => {
                 self.ensure_writable()?;
@@ -99,7 +94,7 @@ impl Check<'_> {
             MetadataRequest::Inspect { request, .. } => match request {
                 InspectRequest::Blocks { inode, .. } => self.require(inode, Need::Reach).map(drop),
                 // These responses are built from what the grant allows.
-                InspectRequest::Load { .. } | InspectRequest::Details(_) | InspectRequest::Path(_) => Ok(()),
+                InspectRequest::Load { .. } | InspectRequest::Path(_) => Ok(()),
             },
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
@@ -123,21 +118,14 @@ impl Check<'_> {
             | MetadataRequest::ReportCondition { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
-            | MetadataRequest::RecallDone { .. }
             | MetadataRequest::RecallsDone { .. }
             | MetadataRequest::LeaveLockQueue { .. }
-            | MetadataRequest::StillSending { .. }
-            | MetadataRequest::Distances { .. }
             | MetadataRequest::Describe { .. }
             | MetadataRequest::Idle { .. }
-            | MetadataRequest::Rights { .. }
             | MetadataRequest::Grant { .. } => Ok(()),
             // These requests are always allowed, because every client that reads data needs the partition table and may
             // encounter a damaged replica.
-            MetadataRequest::PartitionTable { .. }
-            | MetadataRequest::WholeTable { .. }
-            | MetadataRequest::TableChanges { .. }
-            | MetadataRequest::ReportDamage { .. } => Ok(()),
+            MetadataRequest::Table { .. } | MetadataRequest::ReportDamage { .. } => Ok(()),
         }
     }
 

@@ -65,7 +65,8 @@ async fn only_a_new_large_batch_under_a_limited_grant_waits_for_a_permit() {
     // Returns `None` if the check keeps waiting.
     let checked = async |grant: Grant, count: usize, sequence: u64| {
         let (stamp, mutation) = (stamp(session, 0, sequence), removals(count));
-        let mut message = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
+        let mut message =
+            MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
         let mut admission = Admission { grant, session, denied: Vec::new() };
         timeout(2 * WAIT, decide_apart(&context, &leader, &mut admission, &mut message, false)).await.ok()
     };

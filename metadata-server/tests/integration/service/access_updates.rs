@@ -18,8 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns the time from the end of `change` until the last of the waiting chunk servers has a response.
 async fn delay_of(cluster: &Cluster, servers: usize, change: impl Future<Output = ()>) -> Duration {
     let server = cluster.client(Role::Chunk, "server");
-    let fetch =
-        || server.follow(typed!(JoiningRequest::AccessList { known: AccessVersion::default(), from: 0, wait_ms: 0 }));
+    let fetch = || server.follow(typed!(JoiningRequest::AccessList { known: AccessVersion::default(), from: 0 }));
     let known = fetch().await.unwrap().version;
     let poll = async |_| server.follow(typed!(JoiningRequest::AccessChanges { known, wait_ms: 25_000 })).await.unwrap();
     let change = async {
@@ -34,7 +33,6 @@ async fn delay_of(cluster: &Cluster, servers: usize, change: impl Future<Output 
 #[tokio::test(start_paused = true)]
 async fn only_additions_wait_for_their_turn() {
     let cluster = Cluster::start_paused(1, quick()).await;
-    cluster.raise_to(6).await;
     let admin = cluster.client(Role::Admin, "admin");
     let grant = async |name: &str, read_only| {
         let (certificate, folder, users) = (name.to_owned(), Some(b"/".to_vec()), (0, u32::MAX));

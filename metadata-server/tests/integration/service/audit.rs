@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::Service;
@@ -52,7 +51,6 @@ impl Log {
 
 async fn start(members: u64) -> (Cluster, Mount) {
     let cluster = Cluster::start_paused(members, quick()).await;
-    cluster.raise_to(Feature::OperationLog.level().max(Feature::AccessControl.level())).await;
     let mount = cluster.mount("laptop").await;
     (cluster, mount)
 }
@@ -94,7 +92,6 @@ fn chmod(inode: InodeId) -> Operation {
 #[tokio::test(flavor = "multi_thread")]
 async fn it_tells_who_removed_renamed_or_gave_rights_and_nothing_else() {
     let mut cluster = Cluster::start(1, quick()).await;
-    cluster.raise_to(Feature::AccessControl.level()).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("audit.log");
     cluster.audit_to(0, AuditLog::open(&file).unwrap());
@@ -112,7 +109,7 @@ async fn it_tells_who_removed_renamed_or_gave_rights_and_nothing_else() {
     ] {
         let (stamp, covered, taken_for) = (mount.stamp(), Vec::new(), Vec::new());
         let sent =
-            mount.client.metadata(MetadataRequest::MutateFor { user: 1000, stamp, mutation, covered, taken_for });
+            mount.client.metadata(MetadataRequest::Mutate { user: Some(1000), stamp, mutation, covered, taken_for });
         assert!(matches!(sent.await, Ok(MetadataReply::Mutated { .. })));
     }
     let text =
@@ -185,7 +182,8 @@ async fn a_path_of_more_than_4096_bytes_starts_at_an_inode() {
 async fn a_used_sequence_number_is_never_logged_as_done() {
     let (cluster, mount) = start(1).await;
     let send = async |stamp, mutation| {
-        let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
+        let request =
+            MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
         assert!(matches!(mount.client.metadata(request).await, Ok(MetadataReply::Mutated { result: Ok(_), .. })));
     };
     let (number, earlier) = (reserve(&mount).await, mount.stamp());

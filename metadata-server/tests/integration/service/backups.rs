@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
@@ -14,7 +13,6 @@ use super::support::{Cluster, quick};
 #[tokio::test(start_paused = true)]
 async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
     let cluster = Cluster::start_paused(1, quick()).await;
-    cluster.raise_to(Feature::Backups.level()).await;
     let (admin, chunk_server) = (cluster.client(Role::Admin, "admin"), cluster.client(Role::Chunk, "c1"));
     let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
     let AdminReply::BackupBegun(head) = begun else { panic!("{begun:?}") };
@@ -22,7 +20,7 @@ async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
     for (shown, kept) in [(None, 1), (Some(1), 1), (Some(0), 0)] {
         if let Some(lineage) = shown {
             let known = AccessVersion { lineage, ..AccessVersion::default() };
-            let message = JoiningRequest::AccessList { known, from: 0, wait_ms: 0 };
+            let message = JoiningRequest::AccessList { known, from: 0 };
             let _: JoiningReply = chunk_server.ask(cluster.address(0), Service::Joining, &message).await.unwrap();
         }
         tokio::time::sleep(Duration::from_secs(20)).await;
@@ -35,7 +33,6 @@ async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
 #[tokio::test(start_paused = true)]
 async fn only_the_leader_serves_a_backup() {
     let cluster = Cluster::start_paused(3, quick()).await;
-    cluster.raise_to(Feature::Backups.level()).await;
     let admin = cluster.client(Role::Admin, "admin");
     let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
     let AdminReply::BackupBegun(head) = begun else { panic!("{begun:?}") };

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{
@@ -16,7 +15,6 @@ use super::support::{Cluster, Mount, chmod, name, quick};
 /// Returns a cluster, the mount that sends batches, and the mount that holds a lease.
 async fn start() -> (Cluster, Arc<Mount>, Arc<Mount>) {
     let cluster = Cluster::start_paused(1, quick()).await;
-    cluster.raise_to(Feature::OperationLog.level()).await;
     let (sender, holder) = (cluster.renewed_mount("sender").await, cluster.renewed_mount("holder").await);
     (cluster, sender, holder)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
-    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, SessionEvent, wake_ticket,
+    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, SessionEvent,
 };
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
     let ticket = holder.recalls().await[0].1;
     holder.mutate(Mutation::GiveUpExclusive { inodes: vec![inode] }).await.unwrap();
     holder.recall_done(ticket, false).await;
-    assert_eq!(reader.events().await, [SessionEvent::Wake(wake_ticket(request))]);
+    assert_eq!(reader.events().await, [SessionEvent::Wake(request)]);
     assert!(!holder.acquires(inode).await);
     let answer = reader.client.attempt(request, &query).await;
     assert!(matches!(answer, Ok(MetadataReply::Answered { grant: Some(_), .. })), "{answer:?}");
@@ -42,7 +42,7 @@ async fn a_wake_is_sent_again_until_the_request_loses_its_place() {
     assert_eq!(reader.client.attempt(request, &query).await, Ok(MetadataReply::Busy));
     let _obeys = holder.obey(false);
     for _ in 0..4 {
-        assert_eq!(reader.events().await, [SessionEvent::Wake(wake_ticket(request))]);
+        assert_eq!(reader.events().await, [SessionEvent::Wake(request)]);
     }
     assert_eq!(reader.events().await, []);
     assert!(holder.acquires(inode).await);
@@ -66,14 +66,4 @@ async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
     assert_eq!(holder.size(inode).await, 0);
     tokio::time::sleep(Duration::from_millis(600)).await;
     assert!(holder.acquires(inode).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_request_of_an_older_client_waits() {
-    let cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
-    let inode = holder.create("file", Some(OpenMode::Write)).await;
-    let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: false };
-    let answer = reader.client.attempt(RequestId::random(), &query).await;
-    assert!(matches!(answer, Ok(MetadataReply::Answered { .. })), "{answer:?}");
 }

@@ -15,7 +15,6 @@ use crate::addresses::own_address;
 use crate::slow_machine::tuning;
 use async_trait::async_trait;
 use cairn_admin::may_stop::{self, Verdict};
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
@@ -32,8 +31,10 @@ use cairn_proto::protocol::chunk_control::{
     ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask,
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
@@ -119,6 +120,8 @@ impl RequestHandler for Replicas {
                 ChunkReply::Held(blocks.into_iter().map(|(block, at_least)| self.raise(block, at_least)).collect())
             }
             ChunkRequest::Inventory { after, limit, .. } => self.list(after, limit),
+            ChunkRequest::Describe => ChunkReply::Described(Program::own(None)),
+            ChunkRequest::Compression => ChunkReply::Compression(Default::default()),
             other => panic!("{other:?}"),
         })
     }
@@ -141,6 +144,10 @@ pub(crate) fn report_of(disk: DiskId, damaged_blocks: u64) -> DiskReport {
 /// Returns a heartbeat that reports no damage and no repairs.
 pub(crate) fn heartbeat(node: ChunkNodeId, incarnation: Incarnation, disks: Vec<DiskReport>) -> Heartbeat {
     Heartbeat { node, incarnation, table: TableEpoch(0), disks, damaged: vec![], repaired: vec![] }
+}
+
+pub(crate) fn sent_from(address: SocketAddr, heartbeat: Heartbeat) -> ChunkControlRequest {
+    ChunkControlRequest::Heartbeat { address, sync_micros: Vec::new(), heartbeat }
 }
 
 /// Starts a group of one with a mount and three chunk servers, and waits for the first table.
@@ -225,7 +232,7 @@ impl ChunkServer {
         replicas.disk.set(disk).unwrap();
         let (damage, state) = (damaged_blocks.clone(), replicas.clone());
         let turn = Arc::new(tokio::sync::Mutex::new(()));
-        let shared_turn = turn.clone();
+        let (shared_turn, address) = (turn.clone(), registration.address);
         let beats = Background::spawn(async move {
             loop {
                 let own_turn = shared_turn.lock().await;
@@ -235,8 +242,7 @@ impl ChunkServer {
                     incarnation,
                     vec![DiskReport { failure, free_bytes, ..report_of(disk, damage.load(SeqCst)) }],
                 );
-                if let Ok(ChunkControlReply::Heard { tasks, .. }) =
-                    sender.control(ChunkControlRequest::Heartbeat(heartbeat)).await
+                if let Ok(ChunkControlReply::Heard { tasks, .. }) = sender.control(sent_from(address, heartbeat)).await
                 {
                     taken.lock().extend(tasks);
                 }
@@ -267,7 +273,7 @@ impl ChunkServer {
             repaired: repaired.into_iter().map(|block| (block, self.disk)).collect(),
             ..heartbeat(self.node, self.registration.incarnation, vec![report_of(self.disk, damaged_blocks)])
         };
-        match self.client.control(ChunkControlRequest::Heartbeat(heartbeat)).await.unwrap() {
+        match self.client.control(sent_from(self.registration.address, heartbeat)).await.unwrap() {
             ChunkControlReply::Heard { mut tasks, register, .. } => {
                 tasks.append(&mut self.tasks.lock());
                 (tasks, register)
@@ -297,28 +303,21 @@ pub(crate) fn block(n: u8) -> BlockId {
     BlockId { pool: PoolId::DEFAULT, hash: BlockHash(*blake3::hash(&[n]).as_bytes()) }
 }
 
-/// A commit of one block, which some disks lack.
-pub(crate) fn commit(inode: InodeId, at: u64, block: BlockId, missed: Vec<DiskId>) -> Mutation {
+/// A commit of one block, which some disks lack. The other replicas have the generation `put`.
+pub(crate) fn commit(inode: InodeId, at: u64, block: BlockId, missed: Vec<DiskId>, put: u64) -> Mutation {
     let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 4096 });
     let extent = Extent { offset: at * 4096, length: 4096, content };
     let extents = vec![NewExtent { extent, missed, table: TableEpoch(u64::MAX) }];
-    Mutation::Commit { inode, extents, append: false, minimum_size: 0, mtime: None, clear_suid_sgid: true }
-}
-
-/// As a mount commits that knows how new its replicas are.
-pub(crate) fn stored(mutation: Mutation, put: u64) -> Mutation {
-    let Mutation::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid } = mutation else {
-        panic!("{mutation:?}")
-    };
-    let generations = vec![Generation(put); extents.len()];
-    Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid }
+    let (generations, append) = (vec![Generation(put)], false);
+    Mutation::CommitStored { inode, extents, generations, append, minimum_size: 0, mtime: None, clear_suid_sgid: true }
 }
 
 #[boxed]
 pub(crate) async fn table(mount: &Mount) -> PartitionTable {
     until("a partition table", || async {
-        let table = mount.client.get(typed!(MetadataRequest::PartitionTable { known: TableEpoch(0) })).await;
-        table.filter(|table| !table.rows.is_empty())
+        let table = mount.client.get(typed!(MetadataRequest::Table { known: TableEpoch(0) })).await;
+        let TableUpdate::Whole(table) = table else { return None };
+        Some(table).filter(|table| !table.rows.is_empty())
     })
     .await
 }
@@ -347,9 +346,9 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
         server.report(vec![], vec![], 0).await;
     }
     let inode = mount.create("f", None).await;
-    mount.mutate(stored(commit(inode, 0, block(0), vec![servers[2].disk]), 1)).await.unwrap();
-    mount.mutate(stored(commit(inode, 1, block(1), vec![]), 1)).await.unwrap();
-    mount.mutate(stored(commit(inode, 2, block(2), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 0, block(0), vec![servers[2].disk], 1)).await.unwrap();
+    mount.mutate(commit(inode, 1, block(1), vec![], 1)).await.unwrap();
+    mount.mutate(commit(inode, 2, block(2), vec![], 1)).await.unwrap();
     let damaged = vec![(block(1), servers[2].disk), (block(1), DiskId(999)), (block(9), servers[2].disk)];
     mount.client.metadata(MetadataRequest::ReportDamage { damaged }).await.unwrap();
     servers[2].report(vec![block(2)], vec![], 1).await;
@@ -388,7 +387,6 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
 async fn an_empty_cluster_moves_no_partition_to_its_fourth_server() {
     let timings = ServiceTimings { table_spread: Duration::from_secs(3600), ..patient() };
     let (mut cluster, mount, _servers) = with_three_servers(timings).await;
-    cluster.raise_to(Feature::EmptyPools.level()).await;
     let fourth = ChunkServer::start(&cluster, "c4").await;
     let rows = until("partitions for the fourth server", || async {
         Some(table(&mount).await.rows).filter(|rows| rows.iter().any(|row| row.owns(fourth.disk)))
@@ -404,13 +402,13 @@ async fn a_wiped_server_gets_everything_back_also_what_is_written_meanwhile() {
     let admin = cluster.client(Role::Admin, "root");
     let inode = mount.create("f", None).await;
     for n in 0..30 {
-        mount.mutate(stored(commit(inode, u64::from(n), block(n), vec![]), 1)).await.unwrap();
+        mount.mutate(commit(inode, u64::from(n), block(n), vec![], 1)).await.unwrap();
     }
     let (client, was, node, lost) = servers.remove(1).stop().await;
     let heir = ChunkServer::try_start(&cluster, "c2", was.address, Incarnation::random()).await.unwrap();
     assert_ne!(heir.disk, lost);
     let heartbeat = heartbeat(node, was.incarnation, vec![report_of(lost, 0)]);
-    let answer = client.control(ChunkControlRequest::Heartbeat(heartbeat)).await;
+    let answer = client.control(sent_from(was.address, heartbeat)).await;
     assert!(
         matches!(answer, Ok(ChunkControlReply::Heard { register: true, .. })),
         "the former self is not believed any more"
@@ -424,7 +422,7 @@ async fn a_wiped_server_gets_everything_back_also_what_is_written_meanwhile() {
     // The files have been looked through when the first task comes. Now a mount commits that knows
     // nothing of the move: it misses nobody.
     let mut tasks = heir.tasks().await;
-    mount.mutate(stored(commit(inode, 30, block(30), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 30, block(30), vec![], 1)).await.unwrap();
     let mut held = BTreeSet::new();
     loop {
         assert!(tasks.iter().all(|task| task.sources.contains(&servers[0].disk)));
@@ -464,7 +462,7 @@ async fn a_new_leader_asks_chunk_servers_nothing_twice_and_goes_on() {
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
     let inode = mount.create("f", None).await;
-    mount.mutate(stored(commit(inode, 0, block(0), vec![server.disk]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 0, block(0), vec![server.disk], 1)).await.unwrap();
     let (_, register) = server.report(vec![], vec![], 0).await;
     assert!(!register, "the registration is replicated");
     assert_eq!(server.tasks().await[0].block, block(0));
@@ -484,7 +482,7 @@ async fn a_group_that_knows_nothing_of_blocks_that_are_there_serves_nobody() {
         let error = answer.expect("refused").to_string();
         assert!(error.contains("c1 has blocks") && error.contains("data directories"), "{error}");
     };
-    let report = ChunkControlRequest::Heartbeat(heartbeat);
+    let report = sent_from(first.registration.address, heartbeat);
     refused(first.client.ask::<_, ChunkControlReply>(leader, Service::ChunkControl, &report).await.err());
     // Others that are empty do not make it a cluster.
     let _others = [ChunkServer::start(&cluster, "c2").await, ChunkServer::start(&cluster, "c3").await];
@@ -492,9 +490,9 @@ async fn a_group_that_knows_nothing_of_blocks_that_are_there_serves_nobody() {
     let mount = cluster.client(Role::Mount, "m1");
     let open = MetadataRequest::OpenSession { client: "m1".into() };
     refused(mount.ask::<_, MetadataReply>(leader, Service::Metadata, &open).await.err());
-    let known = MetadataRequest::PartitionTable { known: TableEpoch(0) };
+    let known = MetadataRequest::Table { known: TableEpoch(0) };
     let table = mount.ask::<_, MetadataReply>(leader, Service::Metadata, &known).await.unwrap();
-    assert!(matches!(&table, MetadataReply::Table(None)), "{table:?}");
+    assert!(matches!(&table, MetadataReply::Table(TableUpdate::Unchanged)), "{table:?}");
     let admin = cluster.client(Role::Admin, "root");
     refused(admin.ask::<_, AdminReply>(leader, Service::Admin, &AdminRequest::Status).await.err());
     cluster.stop().await;
@@ -565,7 +563,7 @@ async fn a_server_that_moved_is_asked_for_every_block() {
     let timings = ServiceTimings { chunk_timeout, chunk_lost, ..patient() };
     let (mut cluster, mount, mut servers) = with_three_servers(timings).await;
     let inode = mount.create("f", None).await;
-    mount.mutate(stored(commit(inode, 0, block(0), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 0, block(0), vec![], 1)).await.unwrap();
     let (client, was, node, disk) = servers.remove(0).stop().await;
     let (anywhere, uuid) = (([127, 0, 0, 1], 0).into(), was.disks[0].uuid);
     let moved = until("the server to be taken in", || async {
@@ -577,10 +575,8 @@ async fn a_server_that_moved_is_asked_for_every_block() {
     // The one at the old address was only cut off. It has the same numbers, and says that it has the block.
     let heartbeat =
         Heartbeat { repaired: vec![(block(0), disk)], ..heartbeat(node, was.incarnation, vec![report_of(disk, 0)]) };
-    let answer = client
-        .control(ChunkControlRequest::HeartbeatFrom { address: was.address, sync_micros: Vec::new(), heartbeat })
-        .await;
-    assert!(matches!(answer, Ok(ChunkControlReply::HeardFrom { register: true, .. })), "{answer:?}");
+    let answer = client.control(sent_from(was.address, heartbeat)).await;
+    assert!(matches!(answer, Ok(ChunkControlReply::Heard { register: true, .. })), "{answer:?}");
     assert_eq!(moved.tasks().await[0].block, block(0), "nothing of that counts");
     cluster.stop().await;
 }

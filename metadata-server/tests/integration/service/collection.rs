@@ -3,22 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::chunk_control::{ChunkServer, block, commit, patient, stored, table, with_three_servers};
-use super::support::{Cluster, Mount, until};
-use cairn_meta::namespace::feature_level::Feature;
+use super::chunk_control::{ChunkServer, block, commit, patient, with_three_servers};
+use super::support::{Cluster, until};
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::metadata::{AttributeChanges, MetadataReply, MetadataRequest, Mutation};
 use cairn_proto::protocol::{FsError, Role, ServiceError};
-
-/// A cluster that deletes blocks, with a mount and three chunk servers.
-async fn start(timings: ServiceTimings) -> (Cluster, Mount, Vec<ChunkServer>) {
-    let (cluster, mount, servers) = with_three_servers(timings).await;
-    cluster.raise_to(Feature::BlockGc.level()).await;
-    (cluster, mount, servers)
-}
 
 fn put(servers: &[ChunkServer], block: BlockId) {
     for server in servers {
@@ -42,21 +34,21 @@ async fn until_gone(servers: &[ChunkServer], block: BlockId) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_that_files_lose_go_from_every_server() {
-    let (mut cluster, mount, servers) = start(patient()).await;
+    let (mut cluster, mount, servers) = with_three_servers(patient()).await;
     let (a, b) = (mount.create("a", None).await, mount.create("b", None).await);
     for number in 0..3 {
         put(&servers, block(number));
     }
-    mount.mutate(stored(commit(a, 0, block(0), vec![]), 1)).await.unwrap();
-    mount.mutate(stored(commit(a, 1, block(1), vec![]), 1)).await.unwrap();
-    mount.mutate(stored(commit(b, 0, block(1), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(a, 0, block(0), vec![], 1)).await.unwrap();
+    mount.mutate(commit(a, 1, block(1), vec![], 1)).await.unwrap();
+    mount.mutate(commit(b, 0, block(1), vec![], 1)).await.unwrap();
     mount.mutate(truncate(a)).await.unwrap();
     until_gone(&servers, block(0)).await;
     assert_eq!(copies(&servers, block(1)), 3, "b refers to it");
     // A put from before the deletion, whose commit comes now.
-    let late = mount.mutate(stored(commit(b, 1, block(0), vec![]), 1)).await;
+    let late = mount.mutate(commit(b, 1, block(0), vec![], 1)).await;
     let Err(FsError::PutNewer(newest)) = late else { panic!("{late:?}") };
-    mount.mutate(stored(commit(b, 1, block(0), vec![]), newest.0)).await.unwrap();
+    mount.mutate(commit(b, 1, block(0), vec![], newest.0)).await.unwrap();
     let discard = MetadataRequest::Discard { session: mount.session, blocks: vec![block(2)] };
     assert_eq!(mount.client.metadata(discard).await, Ok(MetadataReply::Done));
     until_gone(&servers, block(2)).await;
@@ -64,29 +56,14 @@ async fn blocks_that_files_lose_go_from_every_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_that_knows_no_generations_commits_what_a_quorum_has() {
-    let (mut cluster, mount, servers) = start(patient()).await;
-    let inode = mount.create("a", None).await;
-    put(&servers[..2], block(0));
-    mount.mutate(commit(inode, 0, block(0), vec![])).await.unwrap();
-    let task = servers[2].tasks().await.remove(0);
-    assert_eq!((task.block, task.disk), (block(0), servers[2].disk), "the owner that lacks it");
-    put(&servers[..1], block(1));
-    let before = table(&mount).await.epoch;
-    assert_eq!(mount.mutate(commit(inode, 1, block(1), vec![])).await, Err(FsError::PutAgain));
-    assert!(table(&mount).await.epoch > before, "such a mount waits for a newer table before it puts again");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_inventory_finds_what_is_too_much_and_what_is_missing() {
     let second = Duration::from_secs(1);
     let (mut cluster, mount, servers) =
-        start(ServiceTimings { orphan_age: second, inventory_interval: second, ..patient() }).await;
+        with_three_servers(ServiceTimings { orphan_age: second, inventory_interval: second, ..patient() }).await;
     let inode = mount.create("a", None).await;
     put(&servers, block(0));
     put(&servers[..1], block(1));
-    mount.mutate(stored(commit(inode, 0, block(0), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 0, block(0), vec![], 1)).await.unwrap();
     servers[2].replicas.blocks.lock().remove(&block(0));
     until_gone(&servers, block(1)).await;
     assert_eq!(servers[2].tasks().await[0].block, block(0));
@@ -97,11 +74,12 @@ async fn the_inventory_finds_what_is_too_much_and_what_is_missing() {
 /// A task that is repeated after the deletion could never succeed, and its sources would report the block as damaged.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_repair_task_of_a_deleted_block_is_withdrawn() {
-    let (mut cluster, mount, servers) = start(ServiceTimings { repair_retry: Duration::ZERO, ..patient() }).await;
+    let (mut cluster, mount, servers) =
+        with_three_servers(ServiceTimings { repair_retry: Duration::ZERO, ..patient() }).await;
     let (a, b) = (mount.create("a", None).await, mount.create("b", None).await);
     for (inode, number) in [(a, 0), (b, 1)] {
         put(&servers[..2], block(number));
-        mount.mutate(stored(commit(inode, 0, block(number), vec![servers[2].disk]), 1)).await.unwrap();
+        mount.mutate(commit(inode, 0, block(number), vec![servers[2].disk], 1)).await.unwrap();
     }
     let until_tasks_are = async |expected: &[BlockId]| {
         until("the expected tasks", || async {
@@ -119,9 +97,9 @@ async fn the_repair_task_of_a_deleted_block_is_withdrawn() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_metadata_servers_may_see_what_repair_waits_for_but_not_start_it() {
-    let (mut cluster, _mount, _servers) = start(patient()).await;
+    let (mut cluster, _mount, _servers) = with_three_servers(patient()).await;
     let member = cluster.client(Role::Metadata, "meta1");
-    assert!(matches!(member.admin(AdminRequest::RepairOutlook).await, Ok(AdminReply::RepairOutlook(_))));
+    assert!(member.details().await.repair.is_some());
     let refused = member.admin(AdminRequest::StartRepair { servers: Vec::new() }).await;
     assert!(matches!(refused, Err(ServiceError::Forbidden { .. })), "{refused:?}");
     cluster.stop().await;
@@ -142,11 +120,11 @@ async fn only_an_administrator_may_list_the_workers() {
 /// Who looks for a deleted block has its former owners say that they lack it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_block_is_not_repaired() {
-    let (mut cluster, mount, servers) = start(patient()).await;
+    let (mut cluster, mount, servers) = with_three_servers(patient()).await;
     let (a, b) = (mount.create("a", None).await, mount.create("b", None).await);
     [0, 1].into_iter().for_each(|number| put(&servers, block(number)));
-    mount.mutate(stored(commit(a, 0, block(0), vec![]), 1)).await.unwrap();
-    mount.mutate(stored(commit(b, 0, block(1), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(a, 0, block(0), vec![], 1)).await.unwrap();
+    mount.mutate(commit(b, 0, block(1), vec![], 1)).await.unwrap();
     mount.mutate(truncate(a)).await.unwrap();
     until_gone(&servers, block(0)).await;
     let (mut tasks, _) = servers[0].report(vec![block(0), block(1)], vec![], 2).await;
@@ -157,12 +135,12 @@ async fn a_deleted_block_is_not_repaired() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_space_report_omits_a_failed_disk() {
-    let (mut cluster, _mount, servers) = start(patient()).await;
+    let (mut cluster, _mount, servers) = with_three_servers(patient()).await;
     put(&servers, block(0));
     let admin = cluster.client(Role::Admin, "admin");
-    let shows = async |disks: u64| match admin.admin(AdminRequest::Space).await {
-        Ok(AdminReply::Space(space)) => ((space.live_bytes, space.dead_bytes) == (disks * 4096, disks)).then_some(()),
-        _ => None,
+    let shows = async |disks: u64| {
+        let space = admin.details().await.space?;
+        ((space.live_bytes, space.dead_bytes) == (disks * 4096, disks)).then_some(())
     };
     until("the space of three disks", || shows(3)).await;
     *servers[0].replicas.failure.lock() = Some("it is not mounted".to_owned());

@@ -1,6 +1,5 @@
 //! Only an administrator may have the whole cluster counted.
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::quotas::{OwnerKind, QuotaRequest};
@@ -12,7 +11,6 @@ use super::support::{Cluster, quick};
 #[tokio::test]
 async fn only_an_administrator_counts_owners_and_old_removals() {
     let cluster = Cluster::start(1, quick()).await;
-    cluster.raise_to(Feature::Trash.level()).await;
     let owners = |directory| AdminRequest::Quota(QuotaRequest::Owners { directory, by: OwnerKind::User, after: 0 });
     let admin = cluster.client(Role::Admin, "admin");
     for request in [owners(InodeId::ROOT), AdminRequest::Trash(TrashAdminRequest::Older { keep_s: 1, after: None })] {

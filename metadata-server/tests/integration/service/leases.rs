@@ -161,33 +161,6 @@ async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exclusive_holder_that_does_nothing_is_evicted_if_the_level_has_no_claims() {
-    let limit = Duration::from_millis(1500);
-    let leases = LeaseRules { exclusive: limit, release: limit, ..LeaseRules::default() };
-    let cluster = Cluster::start_before_claims(ServiceTimings { leases, ..quick() }).await;
-    let (stopped, deaf) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("deaf").await);
-    let reader = cluster.renewed_mount("reader").await;
-    let _alive = (deaf.beat(), reader.beat());
-    let obey = (stopped.obey(false), deaf.obey(false));
-    let one = stopped.create("one", Some(OpenMode::Write)).await;
-    let two = deaf.create("two", Some(OpenMode::Write)).await;
-    drop(obey);
-    let sent = Instant::now();
-    assert!(stopped.keep_alive().await.unwrap());
-    assert_eq!(reader.size(one).await, 0);
-    assert!(sent.elapsed() >= Duration::from_millis(1500), "{:?}", sent.elapsed());
-    assert!(sent.elapsed() < Duration::from_millis(3000), "{:?}", sent.elapsed());
-    assert_eq!(stopped.keep_alive().await, Err(ServiceError::SessionEnded { session: stopped.session }));
-    let late = stopped.client.metadata(stopped.change(write(one, b"late"))).await;
-    assert_eq!(late, Err(ServiceError::SessionEnded { session: stopped.session }));
-    // One that keeps alive gets no longer.
-    let start = Instant::now();
-    assert_eq!(reader.size(two).await, 0);
-    assert!(start.elapsed() < Duration::from_millis(4000), "{:?}", start.elapsed());
-    assert_eq!(deaf.keep_alive().await, Err(ServiceError::SessionEnded { session: deaf.session }));
-}
-
-#[tokio::test(start_paused = true)]
 async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
     let (_cluster, [opener, one, two]) = Cluster::with_mounts(1, quick(), ["opener", "one", "two"]).await;
     let _run = (opener.beat(), opener.obey(true), one.beat(), one.obey(false), two.beat(), two.obey(false));

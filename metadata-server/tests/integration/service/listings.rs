@@ -104,8 +104,8 @@ async fn long_queries_that_wait_for_a_recall_do_not_delay_a_listing() {
     // Even a lookup is long, and finds the exclusive lease only while it has a permit.
     Tunables { short_read_records: 1, ..Tunables::PRODUCTION }.install();
     let cluster = Cluster::start_paused(1, quick()).await;
-    // The requests of an older client wait on the leader.
-    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
+    // The requests wait on the leader for 200 ms before they are parked.
+    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
     let _alive = (holder.beat(), reader.beat());
     holder.create("held", Some(OpenMode::Write)).await;
     let mut waiting = join_all((0..10).map(|_| reader.query(lookup("held"))));

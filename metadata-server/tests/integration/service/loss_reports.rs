@@ -1,6 +1,5 @@
 //! The leader names the paths of lost changes, and shows the reports to administrators.
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::AdminRequest;
@@ -8,7 +7,6 @@ use cairn_proto::protocol::losses::{
     LossKind, LossReport, MAX_LOSS_TEXT_BYTES, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT, Place, RecordedLoss,
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode};
-use cairn_proto::typed;
 
 use super::support::{Client, Cluster, Mount, name, quick, until};
 
@@ -40,7 +38,7 @@ async fn send(mount: &Mount, report: LossReport) -> Vec<String> {
 }
 
 async fn listed(admin: &Client) -> Vec<RecordedLoss> {
-    admin.report(typed!(AdminRequest::Losses)).await
+    admin.details().await.losses.unwrap()
 }
 
 fn paths(loss: &RecordedLoss) -> Vec<&str> {
@@ -49,7 +47,6 @@ fn paths(loss: &RecordedLoss) -> Vec<&str> {
 
 async fn start() -> (Cluster, Client, Mount) {
     let cluster = Cluster::start(1, quick()).await;
-    cluster.raise_to(Feature::Claims.level()).await;
     let (admin, mount) = (cluster.client(Role::Admin, "admin"), cluster.mount("mount1").await);
     (cluster, admin, mount)
 }
@@ -70,7 +67,10 @@ async fn a_report_is_listed_once_with_its_paths_even_after_an_eviction() {
     assert_eq!(paths(first), ["/dir/file", "/", "<inode 999>", "/dir/new"]);
     assert_eq!((first.client.as_deref(), first.recovery.as_deref()), (Some("mount1"), Some("/recovery/0/report")));
     assert_eq!((&second.client, &*second.certificate, second.session), (&None, "mount1", mount.session));
-    assert!(mount.client.admin(AdminRequest::Losses).await.is_err(), "a client cannot read the list");
+    assert!(
+        mount.client.admin(AdminRequest::Report { part_timeout_ms: 0 }).await.is_err(),
+        "a client cannot read the list"
+    );
     cluster.stop().await;
 }
 

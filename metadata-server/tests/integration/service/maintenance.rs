@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_admin::cluster_report::{Details, MissingDetail};
-use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskId, DiskUuid, Generation, Incarnation, PoolId};
@@ -21,10 +19,11 @@ use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlReques
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::Tunables;
+use cairn_proto::typed;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::chunk_control::{block, commit, heartbeat, patient, report_of, stored, table};
+use super::chunk_control::{block, commit, heartbeat, patient, report_of, sent_from, table};
 use super::support::{Background, Cluster, until};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -82,7 +81,6 @@ impl RequestHandler for Server {
 
 /// Starts the servers `c0`, `c1` and so on, and waits for the first table.
 pub(super) async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: u8) -> Vec<(Arc<Server>, Background)> {
-    cluster.raise_to(NEWEST_FEATURE_LEVEL).await;
     let (listings, mut started) = (Arc::<Mutex<Listings>>::default(), Vec::new());
     for number in 0..servers {
         let (name, incarnation) = (format!("c{number}"), Incarnation::random());
@@ -106,7 +104,7 @@ pub(super) async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: 
                 if !state.is_down.load(SeqCst) {
                     let heartbeat =
                         heartbeat(node, incarnation, disks.iter().map(|disk| report_of(*disk, 0)).collect());
-                    let reply = client.control(ChunkControlRequest::Heartbeat(heartbeat)).await;
+                    let reply = client.control(sent_from(address, heartbeat)).await;
                     if let Ok(ChunkControlReply::Heard { tasks, .. }) = reply {
                         state.tasks.lock().extend(tasks.iter().map(|task| task.block));
                     }
@@ -160,15 +158,23 @@ async fn every_part_of_the_status_arrives_within_a_second_with_a_server_down() {
     // The leader first waits for the server's heartbeat, and later knows that the server is down.
     for is_known in [false, true] {
         let begun = Instant::now();
-        let details =
-            Details::ask(|message| async move { admin.admin(message).await.or(Err(MissingDetail::Unsupported)) });
-        let (status, details) = tokio::join!(admin.admin(AdminRequest::Status), details);
+        let details = admin.details().await;
         assert!(begun.elapsed() < SECOND, "{:?}", begun.elapsed());
-        assert!(status.is_ok() && details.members.is_some() && details.availability.is_some());
-        assert_eq!((details.unanswered, details.redundancy.unwrap().is_complete), (0, is_known));
-        assert!(Details::ask(|_| async { Err(MissingDetail::Unanswered) }).await.unanswered > 0);
+        assert!(details.missing.is_empty() && details.members.is_some() && details.availability.is_some());
+        assert_eq!(details.redundancy.unwrap().is_complete, is_known);
         sleep(SECOND * 4).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_of_the_status_that_is_late_is_named_and_withholds_no_other() {
+    let cluster = Cluster::start_paused(1, patient()).await;
+    let servers = start(&cluster, 3, 1, 0).await;
+    servers[0].0.is_down.store(true, SeqCst);
+    let admin = cluster.client(Role::Admin, "admin");
+    let (_, details) = admin.report(typed!(AdminRequest::Report { part_timeout_ms: 0 })).await;
+    assert!(details.redundancy.is_none() && details.losses.is_some());
+    assert!(details.missing.iter().any(|part| part.name == "redundancy"), "{:?}", details.missing);
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,7 +187,7 @@ async fn a_long_count_finishes_in_the_background_and_allows_no_removal() {
     sleep(SECOND * 2).await;
     let inode = mount.create("file", None).await;
     for number in 0..40 {
-        mount.mutate(stored(commit(inode, number.into(), block(number), vec![]), 1)).await.unwrap();
+        mount.mutate(commit(inode, number.into(), block(number), vec![], 1)).await.unwrap();
     }
     let count = async || match admin.admin(AdminRequest::Redundancy).await {
         Ok(AdminReply::Redundancy(count)) => (count.under_replicated(), count.is_complete),
@@ -209,7 +215,7 @@ async fn only_the_blocks_of_a_lost_server_overtake_a_rebalance() {
     let (mount, admin) = (cluster.mount("m1").await, cluster.client(Role::Admin, "admin"));
     let inode = mount.create("file", None).await;
     for number in 0..100 {
-        mount.mutate(stored(commit(inode, number.into(), block(number), vec![]), 1)).await.unwrap();
+        mount.mutate(commit(inode, number.into(), block(number), vec![], 1)).await.unwrap();
     }
     let before = table(&mount).await;
     let blocks_of = |name: &str| -> BTreeSet<BlockId> {

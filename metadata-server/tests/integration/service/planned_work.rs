@@ -30,7 +30,7 @@ async fn begin(admin: &Client, server: &str, for_s: u64) -> Vec<String> {
 
 /// Returns whether the leader still waits for the chunk server `c0`.
 async fn is_awaited(admin: &Client) -> bool {
-    let absent = admin.report(typed!(AdminRequest::RepairOutlook)).await.absent;
+    let absent = admin.details().await.repair.unwrap().absent;
     absent.iter().any(|server| server.name == "c0" && server.wait_s > 0)
 }
 
@@ -125,12 +125,4 @@ async fn a_server_in_maintenance_does_not_lead() {
         let reply = admin.admin(wrong).await;
         assert!(matches!(reply, Err(ServiceError::Invalid { .. })), "{reply:?}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_lower_feature_level_is_named_with_the_remedy() {
-    let cluster = Cluster::start_before_claims(patient()).await;
-    let begin = AdminRequest::BeginMaintenance { servers: vec!["c0".to_owned()], for_s: 1 };
-    let error = cluster.client(Role::Admin, "admin").admin(begin).await.unwrap_err().to_string();
-    assert!(error.contains("feature level 9") && error.contains("--raise"), "{error}");
 }

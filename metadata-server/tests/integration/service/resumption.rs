@@ -68,18 +68,6 @@ async fn a_session_expires_after_five_minutes_and_only_its_owner_resumes_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_claims_a_session_ends_after_thirty_seconds_for_good() {
-    let cluster = Cluster::start_before_claims(quick()).await;
-    let silent = cluster.renewed_mount("silent").await;
-    silent.create("file", None).await;
-    assert_eq!(silent.resume().await.err(), ended(&silent));
-    sleep(29 * SECOND).await;
-    assert!(exists(&cluster, &silent).await);
-    sleep(3 * SECOND).await;
-    assert!(!exists(&cluster, &silent).await);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_silent_session_keeps_a_lock_for_thirty_seconds_if_another_needs_it() {
     for waits in [false, true] {
         let (cluster, [silent, other]) = Cluster::with_mounts(1, quick(), ["silent", "other"]).await;

@@ -9,7 +9,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf};
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::protocol::write_reserve::ReserveReport;
-use cairn_proto::protocol::{FsError, Role, ServiceError};
+use cairn_proto::protocol::{FsError, Role};
 use tokio::time::Instant;
 
 use super::support::{Cluster, Mount, quick, until, write};
@@ -90,28 +90,20 @@ async fn a_holder_that_has_returned_keeps_its_other_leases_while_it_has_a_claim(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_is_an_error_for_a_new_client_and_ends_the_session_of_an_older_one() {
-    let (cluster, [other]) = Cluster::with_mounts(1, quick(), ["other"]).await;
+async fn a_conflict_is_an_error_and_leaves_the_newer_data() {
+    let (_cluster, [frozen, other]) = Cluster::with_mounts(1, quick(), ["frozen", "other"]).await;
     let _run = (other.beat(), other.obey(false));
-    for (frozen, is_older) in [(cluster.renewed_mount("new").await, false), (cluster.older_mount("old").await, true)] {
-        let inode = frozen.create(&format!("file-{is_older}"), Some(OpenMode::Write)).await;
-        other.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
-        other.mutate(write(inode, b"newer")).await.unwrap();
-        if is_older {
-            let ended = ServiceError::SessionEnded { session: frozen.session };
-            assert_eq!(frozen.client.metadata(frozen.change(write(inode, b"old"))).await, Err(ended.clone()));
-            assert_eq!(frozen.resume().await.err(), Some(ended));
-        } else {
-            assert_eq!(frozen.mutate(write(inode, b"old")).await, Err(FsError::Conflict));
-        }
-        assert_eq!(other.size(inode).await, 5);
-    }
+    let inode = frozen.create("file", Some(OpenMode::Write)).await;
+    other.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
+    other.mutate(write(inode, b"newer")).await.unwrap();
+    assert_eq!(frozen.mutate(write(inode, b"old")).await, Err(FsError::Conflict));
+    assert_eq!(other.size(inode).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_time_without_a_quorum_does_not_count_against_a_holder() {
     let cluster = Cluster::start_paused(3, quick()).await;
-    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
+    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let (size, ()) = tokio::join!(reader.size(inode), async {
         tokio::time::sleep(SECOND).await;

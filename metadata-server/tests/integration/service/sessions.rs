@@ -117,7 +117,7 @@ async fn roles_are_refused_what_is_not_theirs() {
     let status: Result<AdminReply, _> = mount.ask(address, Service::Admin, &AdminRequest::Status).await;
     assert!(is_refused(status.map(|_| ())));
     let known = cairn_proto::ids::TableEpoch(0);
-    let table = ChunkControlRequest::PartitionTable { known };
+    let table = ChunkControlRequest::Table { known };
     let control: Result<ChunkControlReply, _> = mount.ask(address, Service::ChunkControl, &table).await;
     assert!(is_refused(control.map(|_| ())));
     let chunk = cluster.client(Role::Chunk, "chunk1");

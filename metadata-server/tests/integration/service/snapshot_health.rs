@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, MutationResult, NewNode};
-use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode};
 use cairn_proto::protocol::snapshot_health::{MAX_LISTED, MAX_PATH_BYTES, SnapshotHealth};
 use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, SnapshotStatus, SnapshotsOf};
 use cairn_proto::typed;
@@ -19,7 +17,6 @@ use super::support::{Client, Cluster, Mount, chmod, commit_inline, name, quick};
 
 async fn start() -> (Cluster, Client, Arc<Mount>) {
     let (cluster, [mount]) = Cluster::with_mounts(1, ServiceTimings::default(), ["m1"]).await;
-    cluster.raise_to(Feature::BackupRecords.level()).await;
     let admin = cluster.client(Role::Admin, "admin");
     (cluster, admin, mount)
 }
@@ -41,7 +38,7 @@ async fn snapshot(admin: &Client, path: &str, name: &str) -> SnapshotStatus {
 
 async fn health_after(admin: &Client, seconds: u64) -> SnapshotHealth {
     sleep(Duration::from_secs(seconds)).await;
-    admin.report(typed!(AdminRequest::SnapshotHealth)).await
+    admin.details().await.snapshot_health.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,7 +66,7 @@ async fn a_full_directory_is_overdue_until_it_has_room_and_an_idle_one_never_is(
     assert_eq!(health_after(&admin, 1).await, SnapshotHealth::default());
     assert_eq!(health_after(&admin, 70).await, SnapshotHealth::default());
     assert_eq!(admin.report(typed!(SnapshotRequest::List(SnapshotsOf::Number(idle)))).await.1.len(), 1);
-    assert_eq!(admin.report(typed!(AdminRequest::FailingWorkers)).await, []);
+    assert_eq!(admin.details().await.failing_workers.unwrap(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,11 +129,10 @@ async fn the_report_is_bounded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_cannot_read_the_report_and_only_administrators_change_expectations() {
     let mut cluster = Cluster::start(1, quick()).await;
-    cluster.raise_to(Feature::BackupRecords.level()).await;
     let expect = AdminRequest::ExpectTransfers { path: b"/".to_vec(), within_s: None };
     for (role, name, is_allowed) in [(Role::Mount, "m1", false), (Role::Admin, "admin", true)] {
         let client = cluster.client(role, name);
-        for request in [AdminRequest::SnapshotHealth, AdminRequest::FailingWorkers, expect.clone()] {
+        for request in [AdminRequest::Report { part_timeout_ms: 0 }, expect.clone()] {
             assert_eq!(client.admin(request).await.is_ok(), is_allowed, "{name}");
         }
     }
@@ -147,8 +143,6 @@ async fn clients_cannot_read_the_report_and_only_administrators_change_expectati
 async fn defragmentation_waits_for_a_snapshot_with_an_empty_queue_and_says_so() {
     let (_cluster, admin, mount) = start().await;
     let _alive = mount.beat();
-    let describe = MetadataRequest::Describe { session: mount.session, program: Program::own(None) };
-    mount.client.metadata(describe).await.unwrap();
     let inode = mount.create("a", None).await;
     mount.mutate(commit_inline(inode, &[0, 4096], &[1; 4096], 0)).await.unwrap();
     let shared = snapshot(&admin, "/", "shared").await;

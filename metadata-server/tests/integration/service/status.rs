@@ -6,7 +6,6 @@ use super::support::{Cluster, quick, until};
 use crate::slow_machine::LIMIT;
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_runtime::telemetry::{self, MetricsServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -30,8 +29,7 @@ async fn the_leader_knows_when_certificates_end() {
     let mut cluster = Cluster::start(3, quick()).await;
     let admin = cluster.client(Role::Admin, "admin");
     let names = || async {
-        let reply = admin.admin(AdminRequest::Certificates).await.unwrap();
-        let AdminReply::Certificates(known) = reply else { panic!("{reply:?}") };
+        let known = admin.details().await.certificates?;
         assert!(known.iter().all(|certificate| certificate.warning.is_none()), "{known:?}");
         let servers = known.into_iter().filter(|certificate| certificate.role == Some(Role::Metadata));
         let names: Vec<String> = servers.map(|certificate| certificate.name).collect();

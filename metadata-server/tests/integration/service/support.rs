@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use cairn_meta::namespace;
-use cairn_meta::namespace::command::Action;
-use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
+use cairn_meta::raft::{GroupOptions, MetadataGroup};
 use cairn_meta::raft::{NodeIdentity, node_identity};
 use cairn_meta::service::in_memory::{Disks, PausedClock, Server, member};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
@@ -21,7 +20,9 @@ use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
 use cairn_net::transport::{self, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{ClusterId, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::ids::{
+    ClusterId, Generation, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch,
+};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
@@ -31,8 +32,9 @@ use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation,
     MutationResult, NewNode, OpenMode, Query, QueryResult, SessionEvent, Stamp,
 };
+use cairn_proto::protocol::status_report::Details;
 use cairn_proto::protocol::write_reserve::ReserveReport;
-use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned, WireVersion};
+use cairn_proto::protocol::{FsError, Role, Service, ServiceError};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use cairn_runtime::telemetry::AuditLog;
@@ -55,7 +57,11 @@ pub(crate) struct Node {
 struct World {
     routes: Arc<Routes>,
     clock: Arc<PausedClock>,
+    first: Option<Change>,
 }
+
+/// Makes the first server differ from the others.
+type Change = Box<dyn Fn(&mut GroupOptions) + Send + Sync>;
 
 /// A metadata group and its authority.
 pub(crate) struct Cluster {
@@ -88,6 +94,23 @@ impl Cluster {
         Self::start_in(Some(World::default()), members, timings).await
     }
 
+    /// Starts a group of three in paused time, and makes the first server the leader after this change of its options.
+    pub(crate) async fn led_by_first(change: impl Fn(&mut GroupOptions) + Send + Sync + 'static) -> Self {
+        let world = World { first: Some(Box::new(change)), ..World::default() };
+        let cluster = Self::start_in(Some(world), 3, quick()).await;
+        let groups = || cluster.nodes.iter().flatten().map(|node| &node.group);
+        until("the first server to lead", || async {
+            let leader = groups().position(|group| group.leadership().borrow().is_some())?;
+            if leader > 0 {
+                // The next round repeats a transfer that has failed.
+                drop(groups().nth(leader)?.hand_over(Some(cluster.members[0].node)).await);
+            }
+            (leader == 0).then_some(())
+        })
+        .await;
+        cluster
+    }
+
     /// Starts a group in paused time, with a renewed mount for each name.
     pub(crate) async fn with_mounts<const N: usize>(
         members: u64,
@@ -99,14 +122,6 @@ impl Cluster {
             mounts.push(cluster.renewed_mount(name).await);
         }
         (cluster, std::array::from_fn(|index| mounts[index].clone()))
-    }
-
-    /// Starts a group in paused time at feature level 6. One member is down, so the leader does not raise the level.
-    pub(crate) async fn start_before_claims(timings: ServiceTimings) -> Self {
-        let mut cluster = Self::start_paused(3, timings).await;
-        cluster.stop_node(2).await;
-        cluster.raise_to(6).await;
-        cluster
     }
 
     #[boxed]
@@ -170,8 +185,11 @@ impl Cluster {
         };
         if let Some(world) = &self.world {
             let peer = PeerIdentity { cluster, role: Role::Metadata, name };
-            let transport = world.routes.link(Some(address), peer, WireVersion::ALL[0]);
-            let group = group_options(transport, world.clock.clone(), GroupTimings::default());
+            let mut group =
+                group_options(world.routes.link(Some(address), peer), world.clock.clone(), Default::default());
+            if let Some(change) = world.first.as_ref().filter(|_| index == 0) {
+                change(&mut group);
+            }
             let Server { group, service } = Disks::with_state(Arc::default()).start(group, options).await.unwrap();
             world.routes.connect(address, service.clone());
             self.nodes[index] = Some(Node { group, service, quic: None });
@@ -227,14 +245,6 @@ impl Cluster {
         until("a leader", || async { leading() }).await
     }
 
-    /// Raises the feature level, also to one that leaders do not offer yet.
-    #[boxed]
-    pub(crate) async fn raise_to(&self, level: u32) {
-        let leader = self.leader().await;
-        let node = self.nodes[leader].as_ref().unwrap();
-        node.group.propose(RequestId::random(), Action::RaiseFeatureLevel { level }).await.unwrap();
-    }
-
     /// Returns the index of the last log entry that the leader has applied.
     pub(crate) async fn applied(&self) -> u64 {
         let leader = self.leader().await;
@@ -259,15 +269,6 @@ impl Cluster {
         cut.into_iter().for_each(|(address, handler)| world.routes.connect(address, handler));
     }
 
-    /// Returns a renewed mount of release 0.3.0, in a test with paused time.
-    pub(crate) async fn older_mount(&self, name: &str) -> Arc<Mount> {
-        let mut mount = self.mount(name).await;
-        let peer = PeerIdentity { cluster: self.id(), role: Role::Mount, name: name.into() };
-        mount.client.transport = self.world.as_ref().unwrap().routes.link(None, peer, WireVersion::V3);
-        until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;
-        Arc::new(mount)
-    }
-
     pub(crate) fn address(&self, index: usize) -> SocketAddr {
         self.members[index].address
     }
@@ -276,7 +277,7 @@ impl Cluster {
     pub(crate) fn client(&self, role: Role, name: &str) -> Client {
         let peer = PeerIdentity { cluster: self.id(), role, name: name.into() };
         let transport: Arc<dyn Transport> = match &self.world {
-            Some(world) => world.routes.link(None, peer, WireVersion::ALL[0]),
+            Some(world) => world.routes.link(None, peer),
             None => Arc::new(QuicTransport::with_tuning(&self.identity(role, name), tuning()).unwrap()),
         };
         let servers = self.members.iter().map(|member| member.address).collect();
@@ -320,7 +321,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// One request to one server.
-    pub(crate) async fn ask<Q: Serialize + Versioned + Sync, R: DeserializeOwned>(
+    pub(crate) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
         &self,
         address: SocketAddr,
         service: Service,
@@ -329,7 +330,7 @@ impl Client {
         self.ask_as(RequestId::random(), address, service, message).await
     }
 
-    async fn ask_as<Q: Serialize + Versioned + Sync, R: DeserializeOwned>(
+    async fn ask_as<Q: Serialize + Sync, R: DeserializeOwned>(
         &self,
         request: RequestId,
         address: SocketAddr,
@@ -344,7 +345,7 @@ impl Client {
     }
 
     /// One request to whoever leads.
-    async fn ask_leader<Q: Serialize + Versioned + Sync, R: DeserializeOwned>(
+    async fn ask_leader<Q: Serialize + Sync, R: DeserializeOwned>(
         &self,
         request: RequestId,
         service: Service,
@@ -398,6 +399,19 @@ impl Client {
     /// Sends an administrator's request that must succeed.
     pub(crate) async fn report<T>(&self, request: Typed<AdminRequest, T>) -> T {
         request.expected.of(self.admin(request.message).await.unwrap()).unwrap()
+    }
+
+    /// Returns the details of the status.
+    pub(crate) async fn details(&self) -> Details {
+        self.report(typed!(AdminRequest::Report { part_timeout_ms: 5000 })).await.1
+    }
+
+    /// Sends an administrator's request to the only server, once and with the timeout of a slow command.
+    pub(crate) async fn command(&self, message: &AdminRequest) -> Result<AdminReply, TransportError> {
+        let (request, timeout) = (RequestId::random(), Duration::from_secs(120));
+        let sent =
+            transport::request(&*self.transport, self.servers[0], Service::Admin, request, timeout, message, vec![]);
+        sent.await.map(|(reply, _)| reply)
     }
 
     /// Sends a request about the access list that must succeed.
@@ -552,7 +566,7 @@ impl Mount {
     }
 
     pub(crate) async fn recall_done(&self, ticket: u64, open: bool) {
-        let message = MetadataRequest::RecallDone { session: self.session, ticket, open };
+        let message = MetadataRequest::RecallsDone { session: self.session, recalls: vec![(ticket, open)] };
         assert_eq!(self.client.metadata(message).await, Ok(MetadataReply::Done));
     }
 
@@ -636,13 +650,14 @@ pub(crate) fn commit_inline(inode: InodeId, offsets: &[u64], text: &'static [u8]
     let extent = |offset| Extent { offset, length: text.len() as u64, content: ExtentContent::Inline(text.into()) };
     let extents =
         offsets.iter().map(|at| NewExtent { extent: extent(*at), missed: vec![], table: TableEpoch(0) }).collect();
-    Mutation::Commit { inode, extents, append: false, minimum_size, mtime: None, clear_suid_sgid: true }
+    let (generations, append) = (vec![Generation(1); offsets.len()], false);
+    Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime: None, clear_suid_sgid: true }
 }
 
 /// Returns the request for a change. The sender has set the `covered` inodes aside, and no application has them open.
 pub(crate) fn stamped(stamp: Stamp, mutation: Mutation, covered: &[InodeId]) -> MetadataRequest {
     let covered = covered.iter().map(|inode| Covered { inode: *inode, open: false }).collect();
-    MetadataRequest::Mutate { stamp, mutation, covered, taken_for: Vec::new() }
+    MetadataRequest::Mutate { user: None, stamp, mutation, covered, taken_for: Vec::new() }
 }
 
 pub(crate) fn chmod(inode: InodeId, mode: u32) -> Mutation {

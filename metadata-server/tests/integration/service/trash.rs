@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::ids::{Generation, InodeId};
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, Query, QueryResult};
@@ -17,14 +16,13 @@ use cairn_proto::typed;
 use tokio::time::sleep;
 
 use super::audit::Log;
-use super::chunk_control::{block, commit, patient, stored, with_three_servers};
+use super::chunk_control::{block, commit, patient, with_three_servers};
 use super::support::{Client, Cluster, Mount, name, quick, until};
 
 const ROOT: InodeId = InodeId::ROOT;
 
 /// Switches the trash on, and returns an administrator.
 async fn keep(cluster: &Cluster, keep_s: u64) -> Client {
-    cluster.raise_to(Feature::Trash.level()).await;
     let admin = cluster.client(Role::Admin, "admin");
     admin.report(typed!(TrashAdminRequest::Set { keep_s })).await;
     admin
@@ -106,23 +104,6 @@ async fn only_administrators_change_the_trash_and_the_audit_log_records_it() {
     );
 }
 
-#[tokio::test(start_paused = true)]
-async fn nothing_about_the_trash_enters_the_log_below_its_feature_level() {
-    let cluster = Cluster::start_before_claims(quick()).await;
-    let (admin, mount) = (cluster.client(Role::Admin, "admin"), cluster.renewed_mount("m").await);
-    let (inode, source) = (mount.create("a", None).await, TrashKey { parent: ROOT, name: name("a"), id: 1 });
-    assert_eq!(summary(&admin).await.period.keep_s, 0);
-    assert_eq!(keys(&mount).await, Err(FsError::NotSupported));
-    let copy = mount.change(Mutation::CopyFromTrash { source: source.clone(), inode, offset: 0, length: 1 });
-    for error in [
-        mount.client.metadata(copy).await.unwrap_err(),
-        admin.admin(AdminRequest::Trash(TrashAdminRequest::Set { keep_s: 1 })).await.unwrap_err(),
-        admin.admin(AdminRequest::Trash(TrashAdminRequest::Purge(vec![source]))).await.unwrap_err(),
-    ] {
-        assert!(error.to_string().contains("feature-level --raise"), "{error}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor() {
     let (mut cluster, mount, servers) = with_three_servers(patient()).await;
@@ -131,7 +112,7 @@ async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor()
     for server in &servers {
         server.replicas.blocks.lock().insert(block(0), Generation(1));
     }
-    mount.mutate(stored(commit(inode, 0, block(0), vec![]), 1)).await.unwrap();
+    mount.mutate(commit(inode, 0, block(0), vec![], 1)).await.unwrap();
     mount.mutate(Mutation::Unlink { parent: ROOT, name: name("a") }).await.unwrap();
     // This client acknowledges no recall, so the leader assumes that it has the file open until its session ends.
     mount.client.get(typed!(MetadataRequest::CloseSession { session: mount.session, epoch: mount.epoch })).await;
@@ -160,14 +141,13 @@ async fn the_trash_counts_as_free_and_is_repaired_until_a_disk_nears_its_floor()
 async fn a_short_disk_is_named_first_and_then_takes_only_the_files_that_free_its_space() {
     let (mut cluster, mount, servers) = with_three_servers(patient()).await;
     let admin = keep(&cluster, 3600).await;
-    cluster.raise_to(Feature::LastVersions.level()).await;
     create_and_remove(&mount, 1).await;
     for (file, number) in [("shared", 0), ("alone", 1), ("live", 0)] {
         let inode = mount.create(file, None).await;
         for server in &servers {
             server.replicas.blocks.lock().insert(block(number), Generation(1));
         }
-        mount.mutate(stored(commit(inode, 0, block(number), vec![]), 1)).await.unwrap();
+        mount.mutate(commit(inode, 0, block(number), vec![], 1)).await.unwrap();
     }
     for file in ["shared", "alone"] {
         mount.mutate(Mutation::Unlink { parent: ROOT, name: name(file) }).await.unwrap();
@@ -175,7 +155,7 @@ async fn a_short_disk_is_named_first_and_then_takes_only_the_files_that_free_its
     mount.client.get(typed!(MetadataRequest::CloseSession { session: mount.session, epoch: mount.epoch })).await;
     until("the files' bytes to enter the trash", || async { (summary(&admin).await.bytes == 8192).then_some(()) })
         .await;
-    let risk = || admin.report(typed!(AdminRequest::TrashRisk));
+    let risk = async || admin.details().await.trash_risk.unwrap();
     assert_eq!(risk().await, TrashRisk::default());
 
     // A small trash expires below 72 MiB, and the warning begins 51 MiB earlier.

@@ -6,6 +6,7 @@ use cairn_proto::codec;
 use cairn_proto::ids::{ChunkNodeId, DiskId, PoolId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::metadata::MetadataReply;
+use cairn_proto::table_changes::TableUpdate;
 
 use super::super::rebalance::plan_pools;
 use crate::placement::PlacementDisk;
@@ -35,7 +36,6 @@ pub(super) fn cluster(servers: u32) -> (Vec<PlacementDisk>, PartitionTable) {
         rows: (0..PARTITIONS as usize).map(row).collect(),
         disks: disks.iter().map(|disk| (disk.disk, location(disk.node))).collect(),
         folder_pools: Default::default(),
-        allows_compression: false,
     };
     (disks, table)
 }
@@ -55,8 +55,8 @@ fn lose_a_server(mut disks: Vec<PlacementDisk>, mut table: PartitionTable) -> Pa
         assert!(lost.iter().all(|disk| !row.owns(*disk)), "{row:?} still has one of {lost:?}");
         assert_eq!(row.current.len().max(row.next.len()), 3, "{row:?}");
     }
-    let bytes = codec::encode(&MetadataReply::WholeTable(Box::new(table.clone().into()))).unwrap();
-    codec::decode::<MetadataReply>(&bytes).expect("every release decodes a table with this limit");
+    let bytes = codec::encode(&MetadataReply::Table(TableUpdate::Whole(table.clone()))).unwrap();
+    codec::decode::<MetadataReply>(&bytes).expect("the table is within the limit of a message");
     table
 }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::ids::{
+    ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, SessionId, TableEpoch,
+};
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::chunk_control::{DiskReport, RegisteredDisk, Registration, RepairTask};
@@ -183,7 +185,9 @@ impl World {
         let extent = Extent { offset: 0, length: 1, content };
         let extents = vec![NewExtent { extent, missed: sent.missed, table: sent.table }];
         let (inode, append) = (self.inode, true);
-        let commit = Mutation::Commit { inode, extents, append, minimum_size: 0, mtime: None, clear_suid_sgid: true };
+        let (generations, minimum_size, mtime, clear_suid_sgid) = (vec![Generation(1)], 0, None, true);
+        let commit =
+            Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
         match self.state.mutate(self.session, commit) {
             Ok(_) => {
                 self.committed.insert(sent.block);

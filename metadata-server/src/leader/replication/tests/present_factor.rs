@@ -8,7 +8,6 @@ use super::super::availability;
 use super::super::pool_use::{PoolUse, servers_for_repair};
 use super::super::redundancy::stored_data;
 use super::*;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::test_kit::builders::{inline_extent, whole_block};
 use crate::placement::PlacementDisk;
 use crate::tests::{block, disk_on};
@@ -22,7 +21,6 @@ struct Site {
 impl Site {
     fn new(default: u8, root: PoolId) -> Self {
         let mut machine = StateMachine::with(PARTITIONS, default);
-        machine.raise_to(Feature::EmptyPools.level());
         (1..=3).for_each(|number| machine.register(number, &format!("c{number}"), &[number]));
         machine.act(Action::SetClass { directory: InodeId::ROOT, class: StorageClass { pool: root, after_s: 0 } });
         let mut site = Self { machine, disks: (1..=3).map(|number| disk_on(number, number)).collect() };

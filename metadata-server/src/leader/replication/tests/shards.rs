@@ -22,7 +22,6 @@ use super::super::repair_tasks::{RepairInputs, RepairTasks};
 use super::super::tally::{DiskView, Tally};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::Feature;
 use crate::namespace::test_kit::machine::Machine;
 use crate::placement::{FLOOR, PlacementDisk};
 use crate::tests::disk_on;
@@ -145,7 +144,6 @@ fn a_relabelled_disk_keeps_its_rows_until_they_are_copied_and_stands_in_if_it_is
 /// Returns a state with three referenced 4+2 blocks, whose position n is on disk n + 1.
 fn coded_blocks() -> (Machine, [BlockId; 3]) {
     let mut machine = Machine::with(1, 3);
-    machine.raise_to(Feature::StorageClasses.level());
     machine.register(1, "a", &[1, 2, 3, 4, 5, 6]);
     machine.act(Action::SetClass { directory: InodeId::ROOT, class: StorageClass { pool: four_two(), after_s: 0 } });
     let row = |disks: &[u32]| PartitionRow { current: disks.iter().copied().map(DiskId).collect(), next: Vec::new() };

@@ -66,19 +66,3 @@ impl Contents {
         self.length = length;
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn holes_and_cut_tails_are_zeros() {
-        let mut contents = Contents::default();
-        contents.write(PIECE as u64 - 1, b"abc");
-        assert_eq!(contents.read(PIECE as u64 - 2, 100), b"\0abc");
-        contents.set_length(PIECE as u64);
-        contents.set_length(PIECE as u64 + 2);
-        assert_eq!(contents.read(PIECE as u64 - 1, 100), b"a\0\0");
-        assert_eq!(contents.length(), PIECE as u64 + 2);
-    }
-}

@@ -24,7 +24,7 @@ const OPENED: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_
 
 /// Mounts an empty file system; dropping the session unmounts it. The kernel believes names and
 /// attributes for `ttl`.
-pub fn mount(path: &Path, ttl: Duration) -> io::Result<BackgroundSession> {
+pub(super) fn mount(path: &Path, ttl: Duration) -> io::Result<BackgroundSession> {
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName("upper-bound".into()),

@@ -21,7 +21,7 @@ const MEASURED: Duration = Duration::from_millis(1_500);
 
 /// Runs the workload in a new folder in `folder` and removes it; gives `figure` a name and a rate
 /// (operations, passes or MB a second; more is better) for every part.
-pub fn warm(folder: &Path, mut figure: impl FnMut(&str, f64) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn warm(folder: &Path, mut figure: impl FnMut(&str, f64) -> io::Result<()>) -> io::Result<()> {
     let work = folder.join(format!("warm.{}", std::process::id()));
     std::fs::create_dir(&work)?;
     let result = run(&work, &mut figure);

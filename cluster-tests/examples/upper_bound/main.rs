@@ -1,5 +1,13 @@
-//! The upper bound of benchmarks as a program, and the workload that is compared with it. Made for
-//! `cluster-tests/bench/upper-bound`.
+//! The upper bound that `cluster-tests/bench/upper-bound` compares a mount with, and the workload for that.
+//!
+//! It is a file system in memory on the mount's FUSE library. Its answers cost nothing, and the kernel may cache them
+//! for as long as the caller likes. Where a mount is slower than this, Cairn takes the time; where this is slower than
+//! a local disk, the kernel's round trip does. It keeps nothing, and serves one request at a time.
+
+mod adapter;
+mod contents;
+mod tree;
+mod warm;
 
 use std::io::{Read, Write};
 use std::path::PathBuf;
@@ -39,13 +47,13 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse().command {
         What::Serve { mount_point, ttl_ms } => {
             let ttl = Duration::from_millis(ttl_ms);
-            let session = cairn_cluster_tests::upper_bound::mount(&mount_point, ttl)?;
+            let session = adapter::mount(&mount_point, ttl)?;
             let _ = std::io::stdin().read(&mut [0])?;
             session.umount_and_join()?;
         }
         What::Warm { folder, label } => {
             let mut out = std::io::stdout().lock();
-            cairn_cluster_tests::upper_bound::warm(&folder, |name, rate| writeln!(out, "{label} {name} {rate:.1}"))?;
+            warm::warm(&folder, |name, rate| writeln!(out, "{label} {name} {rate:.1}"))?;
         }
     }
     Ok(())

@@ -6,3 +6,6 @@ type: application
 version: 0.7.0
 appVersion: 0.7.0
 kubeVersion: ">=1.26.0-0"
+annotations:
+  # The protocol of the programs. Servers cannot be replaced one at a time if it changes.
+  cairn/protocol: cairn/7

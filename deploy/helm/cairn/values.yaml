@@ -44,10 +44,10 @@ controller:
 sidecars:
   # Required: the Kubernetes project's image registry, or your mirror of it. The names below are relative to it.
   registry: ""
-  provisioner: sig-storage/csi-provisioner:v5.3.0
-  resizer: sig-storage/csi-resizer:v1.14.0
+  provisioner: sig-storage/csi-provisioner:v6.4.1
+  resizer: sig-storage/csi-resizer:v2.3.1
   # This one runs only if the Kubernetes cluster has the VolumeSnapshot API.
-  snapshotter: sig-storage/csi-snapshotter:v8.3.0
+  snapshotter: sig-storage/csi-snapshotter:v8.7.1
   # The resources of each sidecar.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
@@ -88,6 +88,8 @@ servers:
   priorityClassName: system-cluster-critical
   # Gives the servers system-node-critical in place of that default, so that the kernel's OOM killer spares them too.
   oomProtection: true
+  # Runs no server, and restores the metadata from before an upgrade instead. See docs/kubernetes.md.
+  rollBack: false
   # The pod in which administrators run cairnctl, and the installation job.
   admin:
     resources:

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use cairn_cluster_tests::harness::{repository, run, said};
 
-use super::node::{CHART, build_directory, extract_released_chart};
+use super::node::{CHART, build_directory};
 
 /// Renders a chart with the given options and the given content of a values file.
 fn render(chart: &Path, options: &str, values: &str) -> (i32, String) {
@@ -34,6 +34,7 @@ fn servers(meta: u32, chunk: u32, replicas: u32) -> String {
 #[test]
 fn the_version_is_that_of_the_programs() {
     let chart = fs::read_to_string(repository(CHART).join("Chart.yaml")).expect("the chart");
+    assert!(chart.contains(&format!("\n  cairn/protocol: {}\n", cairn_proto::protocol::PROTOCOL)), "{chart}");
     assert!(chart.contains(&format!("\nversion: {0}\nappVersion: {0}\n", env!("CARGO_PKG_VERSION"))), "{chart}");
 }
 
@@ -173,9 +174,11 @@ fn rate_limits_are_parameters_or_mount_options() {
 }
 
 #[test]
-fn the_values_of_the_previous_release_stay_valid() {
+fn the_values_of_the_first_chart_stay_valid() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    run(Command::new("sh").arg("-ec").arg(extract_released_chart(directory.path())).current_dir(repository("")));
+    // This is the commit of release 0.3.0, the first with a chart.
+    let extract = format!("git archive a51d6af3 {CHART} | tar -x -C {}", directory.path().display());
+    run(Command::new("sh").args(["-ec", &extract]).current_dir(repository("")));
     let (released, current) = (directory.path().join(CHART), repository(CHART));
     for values in [
         "{tokenSecret: own, global: {a: 1}, shared: &any [{operator: Exists}], controller: {tolerations: *any}}",
@@ -196,7 +199,15 @@ fn the_values_of_the_previous_release_stay_valid() {
     let reused = directory.path().join("reused");
     run(Command::new("cp").arg("-R").arg(&current).arg(&reused));
     fs::copy(released.join("values.yaml"), reused.join("values.yaml")).expect("copy");
-    assert_eq!(render(&reused, &servers(3, 3, 0), ""), (0, template(&servers(3, 3, 0)).1));
+    let options = format!("{},sidecars.provisioner=a:1,sidecars.resizer=b:1", servers(3, 3, 0));
+    assert_eq!(render(&reused, &options, ""), (0, template(&options).1));
+}
+
+#[test]
+fn a_rollback_runs_no_server() {
+    let (status, text) = with_values("servers: {rollBack: true}");
+    assert!(status == 0 && text.contains("command: [cairn-pod, roll-back]"), "{text}");
+    assert!(!text.contains("[cairn-pod, meta]") && text.contains("replicas: 0\n  serviceName: cairn-chunk"), "{text}");
 }
 
 #[test]

@@ -29,9 +29,7 @@ impl<'a> Claims<'a> {
         node.await_rollout(&["deploy/cairn-controller"]);
         // The socket's own path is too long for a socket address.
         let pod = node.pod_ids("controller");
-        // The chart of release 0.3.0 keeps the socket in a volume of the pod.
-        let released = node.path(&format!("node/lib/kubelet/pods/{pod}/volumes/kubernetes.io~empty-dir/socket"));
-        let directory = if released.exists() { released } else { node.path("node/lib/cairn-csi/controller-socket") };
+        let directory = node.path("node/lib/cairn-csi/controller-socket");
         let link = node.path(&pod[..8]);
         symlink(directory, &link).expect("symlink");
         let controller = CsiClient::new(&link.join("csi.sock"));

@@ -19,11 +19,6 @@ pub(super) fn build_directory() -> PathBuf {
     release_directory().parent().expect("a profile lies in the build directory").to_owned()
 }
 
-/// Returns the shell command that extracts the chart of release 0.3.0 to `DIRECTORY/deploy/helm/cairn`.
-pub(super) fn extract_released_chart(directory: &Path) -> String {
-    format!("git archive a51d6af3 {CHART} | tar -x -C {}", directory.display())
-}
-
 /// A running node, which is removed when this value is dropped.
 pub(super) struct Node {
     directory: TempDir,

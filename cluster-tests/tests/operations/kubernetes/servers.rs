@@ -8,7 +8,7 @@ use cairn_cluster_tests::harness::{wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::claims::{Claims, MIB};
-use super::node::{BOUND, CHART, Node, extract_released_chart, helm_command, selector};
+use super::node::{BOUND, CHART, Node, helm_command, selector};
 
 const ENABLED: &str = "--set servers.enabled=true";
 const CAIRNCTL: &str = "kubectl exec deploy/cairn-admin -- cairnctl";
@@ -59,6 +59,14 @@ fn the_cluster_is_created_once_and_never_again() {
     assert_ne!(node.pod_ids("meta"), old);
     assert_eq!(node.run("kubectl get jobs -o name"), "");
 
+    // The servers of another protocol must all stop before an upgrade. A chart that records none has another one.
+    node.run("kubectl annotate statefulset/cairn-meta cairn/protocol-");
+    let stop = "delete statefulset cairn-meta cairn-chunk --cascade=foreground";
+    node.assert_helm_fails("upgrade", ENABLED, stop);
+    node.run(&format!("kubectl {stop}"));
+    node.helm("upgrade", &format!("{ENABLED} --wait"));
+    assert_eq!(node.run("kubectl get jobs -o name"), "");
+
     // The metadata server's disk is missing. Neither its pod nor a second installation may format the directory.
     node.run("helm uninstall cairn --wait --cascade foreground; mv /var/lib/cairn/meta /var/lib/cairn/unplugged");
     node.helm("install", ENABLED);
@@ -96,16 +104,14 @@ const WRITER: &str = "trap 'seq 200000 >/data/result; exit' TERM; exec 3>/data/l
 fn an_upgraded_release_refuses_the_drain_of_its_servers_and_loses_no_data() {
     let node = labelled_node();
     node.run("kubectl config set-context --current --namespace default");
-    node.run(&extract_released_chart(&node.path("")));
-    let names = format!("localhost/cairn:{} localhost/cairn:0.3.0", node.image_tag());
-    node.run(&format!("ctr --namespace k8s.io images tag {names}"));
-    let options = format!("{ENABLED},storageClass.parameters.mode=770 --wait --wait-for-jobs");
-    node.run(&helm_command("install", &node.path(CHART).display().to_string(), &options));
+    node.helm("install", &format!("{ENABLED},storageClass.parameters.mode=770 --wait --wait-for-jobs"));
     Claims::new(&node).create("data", 16 * MIB, None);
     node.start_pod("writer", "data", |pod| pod["containers"][0]["command"] = json!(["sh", "-ec", WRITER]));
 
     node.assert_helm_fails("upgrade", "--reuse-values --set storageClass.parameters.mode=750", "delete storageclass");
-    node.helm("upgrade", "--reuse-values --wait");
+    let changes =
+        ["servers.meta", "servers.chunk", "node", "mounts"].map(|pod| format!("{pod}.resources.requests.cpu=20m"));
+    node.helm("upgrade", &format!("--reuse-values --wait --set {}", changes.join(",")));
     node.await_rollout(&["sts/cairn-meta", "sts/cairn-chunk", "ds/cairn-node", "ds/cairn-mounts"]);
     assert_eq!(node.run("kubectl get jobs -o name"), "");
     let priorities = node.run("kubectl get pod/cairn-meta-0 pod/cairn-chunk-0 -o jsonpath={.items[*].spec.priority}");

@@ -54,6 +54,15 @@
 {{- end }}
 {{- end }}
 
+{{- /* A server of another protocol cannot become ready beside the old ones, so a rolling update would wait forever. */}}
+{{- range $role := list "meta" "chunk" }}
+{{- $servers := lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $.Release.Name $role) }}
+{{- $protocol := index $.Chart.Annotations "cairn/protocol" }}
+{{- if and $.Values.servers.enabled $servers (ne (dig "metadata" "annotations" "cairn/protocol" "" $servers) $protocol) }}
+{{- fail (printf "the running servers do not speak the protocol %[1]s of this release, so they must all stop first. Stop the pods that use volumes, run `kubectl -n %[2]s delete statefulset %[3]s-meta %[3]s-chunk --cascade=foreground`, which keeps the data, and upgrade again. See docs/kubernetes.md" $protocol $.Release.Namespace $.Release.Name) }}
+{{- end }}
+{{- end }}
+
 {{- if .Release.IsInstall }}
 {{- $label := "pod-security.kubernetes.io/enforce" }}
 {{- $level := dig "metadata" "labels" $label "privileged" (lookup "v1" "Namespace" "" .Release.Namespace) }}

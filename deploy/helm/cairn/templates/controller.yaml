@@ -50,6 +50,9 @@ spec:
             {{- if eq $name "resizer" }}
             # Volumes grow while they are in use, so the resizer need not watch pods.
             - --handle-volume-inuse-error=false
+            {{- else if eq $name "snapshotter" }}
+            # The driver has no group snapshots, and the sidecar would wait for their API when it starts.
+            - --feature-gates=CSIVolumeGroupSnapshot=false
             {{- end }}
           {{- include "cairn.unprivileged" $ | nindent 10 }}
           # The socket belongs to root.

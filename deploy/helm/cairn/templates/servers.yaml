@@ -1,4 +1,5 @@
 {{- if .Values.servers.enabled }}
+{{- $rollsBack := eq (toString .Values.servers.rollBack) "true" }}
 {{- range $role, $ports := dict "meta" (list 7001 9001) "chunk" (list 7101 9101) }}
 {{- $values := get $.Values.servers $role }}
 {{- $count := include "cairn.serverCount" (list $ $role) | int }}
@@ -9,9 +10,11 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
+  annotations:
+    cairn/protocol: {{ index $.Chart.Annotations "cairn/protocol" | quote }}
 spec:
   # A server's name, address and data belong to its node. The host ports keep a second pod off that node.
-  replicas: {{ $count }}
+  replicas: {{ ternary 0 $count (and $rollsBack (eq $role "chunk")) }}
   serviceName: {{ $.Release.Name }}-{{ $role }}
   # No metadata server becomes ready alone, so the pods must start together. Upgrades still replace one at a time.
   podManagementPolicy: Parallel
@@ -34,7 +37,7 @@ spec:
       containers:
         - name: {{ $role }}
           {{- include "cairn.image" $ | nindent 10 }}
-          command: [cairn-pod, {{ $role }}]
+          command: [cairn-pod, {{ ternary "roll-back" $role $rollsBack }}]
           env:
             {{- include "cairn.environment" $ | nindent 12 }}
             {{- if eq $role "chunk" }}

@@ -55,9 +55,6 @@ needs_rocksdb() {
 programs_for() {
     printf '%s\n' cairn-meta cairn-chunk cairn-mount cairnctl
     local all='released|kubernetes|program_version|exit_status'
-    if grep -qE "^(s3|disk_cache::sharing|$all)::" <<<"$1"; then echo cairn-s3; fi
+    if grep -qE "^(s3|disk_cache::sharing|rolling_upgrade|$all)::" <<<"$1"; then echo cairn-s3; fi
     if grep -qE "^(csi|$all)::" <<<"$1"; then echo cairn-csi; fi
 }
-
-# releases_for NAMES prints the earlier releases whose programs these tests start.
-releases_for() { sed -nE '/^released::/d; s/.*_0_([0-9]+)_0.*/0.\1.0/p' <<<"$1" | sort -u; }

@@ -58,8 +58,6 @@ MAIN_NAMES=(
 )
 MAIN_TESTS="package(=cairn-cluster-tests) & (none()$(printf ' + test(=%s)' "${MAIN_NAMES[@]}"))"
 
-# A test that needs the programs of an earlier release has the version in its name.
-UPGRADES='binary(operations) & test(/_0_\d+_0/) - test(/^released::/)'
 TIMING="$MOUNTED_TESTS & test(/_in_time\$/)"
 OLD_KERNELS='test(/(^|::)old_kernels::/)'
 KUBERNETES='test(/^kubernetes::/) - test(=kubernetes::chart::the_version_is_that_of_the_programs)'
@@ -77,28 +75,27 @@ LARGE_WORKLOADS='test(=soak::nothing_grows_but_the_data)
     + test(=differential::two_mounts_behave_like_ext4_with_an_erasure_code)
     + test(=disk_cache::bad_disks::a_frozen_disk_blocks_no_read_handover_unmount_or_mount)
     + test(=s3::calls::memory_stays_below_512_mib_with_64_uploads)
-    + test(=protocols::programs_cooperate_on_two_mounts)
+    + test(/^protocols::programs_cooperate_on_(two|four)_mounts$/)
     + test(=mixed_access::the_ways_around_the_exceptions_are_safe)
     + test(=space_returns::a_file_that_is_overwritten_for_long_takes_little_more_than_its_size)
     + test(=space_returns::removed_files_leave_nothing_on_the_disks)
     + test(=trash::failures::several_times_the_capacity_is_written_and_removed)
     + test(=storage_classes::eight_plus_three_takes_its_share_of_space_and_survives_three_lost_servers)'
+# CI runs other tests with the same assertions.
+REPEATS='test(=s3::clients::the_aws_cli_exchanges_odd_keys) + test(=s3::races::exactly_one_conditional_writer_wins)'
 
 # CI runs all but these. `kernel_races` tests Linux, and not Cairn.
-CI_TESTS="all() - ($UPGRADES) - ($TIMING) - ($KUBERNETES) - ($LARGE_TOOLS) - ($LARGE_WORKLOADS)
+CI_TESTS="all() - ($TIMING) - ($KUBERNETES) - ($LARGE_TOOLS) - ($LARGE_WORKLOADS) - ($REPEATS)
     - ($OLD_KERNELS) - test(/^(planted_bugs|kernel_races)::/)"
 
-# The parts of the release tier, after `lints`, `cargo-test`, `packages` and `artifacts`. A test belongs to the first
-# part that matches it.
+# The parts of the release tier, after `lints`, `cargo-test`, `packages`, `package-upgrade` and `artifacts`. A test
+# belongs to the first part that matches it.
 RELEASE_PARTS=(
     "crates $PLAIN_TESTS"
     'models binary(models)'
     'planted-bugs test(/^planted_bugs::/)'
     'simulation binary(simulator)'
-    "upgrade-0.5.0 ($UPGRADES) & test(_0_5_0)"
-    "upgrade-0.4.0 ($UPGRADES) & test(_0_4_0)"
-    "upgrade-0.3.0 ($UPGRADES) & test(_0_3_0)"
-    "upgrade-older $UPGRADES"
+    'rolling-upgrade test(/^rolling_upgrade::/)'
     "timing $TIMING"
     "old-kernels $OLD_KERNELS"
     "kubernetes $KUBERNETES"

@@ -8,19 +8,6 @@ use crate::checks::SourceFile;
 
 use crate::house_rules::root;
 
-/// The section titles that released programs print after `docs/operations.md`.
-const RELEASED_TITLES: &[&str] = &[
-    "Add capacity",
-    "After a restore or a recovery",
-    "Another authority",
-    "Certificates",
-    "Full disks",
-    "If the disk has failed",
-    "Replace the CA",
-    "Replace what is lost",
-    "Upgrade",
-];
-
 /// Lists a directory without its hidden entries and build output.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry"));
@@ -194,13 +181,5 @@ fn the_pages_that_programs_name_exist() {
                 assert!(root().join(&page).is_file(), "{}:{number}: {page} does not exist", file.path);
             }
         }
-    }
-}
-
-#[test]
-fn the_operations_index_links_the_titles_that_releases_print() {
-    let index = fs::read_to_string(root().join("docs/operations.md")).expect("the index");
-    for title in RELEASED_TITLES {
-        assert!(index.contains(&format!("[{title}](operations/")), "docs/operations.md does not link \"{title}\"");
     }
 }

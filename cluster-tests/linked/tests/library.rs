@@ -11,7 +11,7 @@ use cairn_client::calls::errno::errno;
 use cairn_client::cluster::ClientError;
 use cairn_client::lifecycle::startup::Connector;
 use cairn_client::settings::MountSettings;
-use cairn_cluster_tests::harness::{DevCluster, Seed};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode, RenameMode};
@@ -35,7 +35,7 @@ fn mkdir(client: &Client, parent: InodeId, text: &str) -> Call<Attributes> {
 
 #[test]
 fn the_library_and_a_mount_share_files() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape::by_scale());
     let mount = cluster.mount(1).join("root");
     fs::create_dir(&mount).unwrap();
     let config = config::load(&cluster.config("mount1")).unwrap();

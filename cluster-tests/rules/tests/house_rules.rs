@@ -70,6 +70,8 @@ const OUTERMOST_LAYER: &[&str] = &[
 /// Test code throughout: it may do what programs may not.
 const TESTS: &str = "cluster-tests/";
 
+const ONE_PROTOCOL: &str = "nothing: a peer of another protocol is refused, and no caller falls back";
+const ONE_FORMAT: &str = "nothing: the metadata is migrated to the newest format before it is served";
 const METADATA_LAYERS: &str = "service → leader → raft → namespace → storage";
 const MOUNT_LAYERS: &str = "adapter → filesystem → open files and leases → blocks → backend";
 
@@ -87,7 +89,11 @@ const BANS: &[Ban] = &[
     Ban {
         word: "fuser",
         within: EVERYWHERE,
-        except: &["fuse-client/src/fuse_adapter", "cluster-tests/src/power_loss/", "cluster-tests/src/upper_bound/"],
+        except: &[
+            "fuse-client/src/fuse_adapter",
+            "cluster-tests/src/power_loss/",
+            "cluster-tests/examples/upper_bound/",
+        ],
         instead: "the core's own types; fuser is known to fuse-client/src/fuse_adapter only",
     },
     Ban {
@@ -126,22 +132,10 @@ const BANS: &[Ban] = &[
         except: OUTERMOST_LAYER,
         instead: "a thiserror enum of the boundary",
     },
-    Ban {
-        word: "TooOld",
-        within: SERVERS_AND_MOUNT,
-        // The transport creates the error, and the client converts it.
-        except: &[
-            "common/net/src/transport/",
-            "common/net/src/compat.rs",
-            "client/src/cluster/compat.rs",
-            "client/src/cluster/error.rs",
-            "client/src/calls/errno.rs",
-            "chunk-server/src/compat.rs",
-            "metadata-server/raft/src/compat.rs",
-            "control/src/compat.rs",
-        ],
-        instead: "a function of the crate's compat module that says what to do with an older peer",
-    },
+    // One protocol and one format.
+    Ban { word: "TooOld", within: EVERYWHERE, except: &[], instead: ONE_PROTOCOL },
+    Ban { word: "mod compat", within: EVERYWHERE, except: &[], instead: ONE_PROTOCOL },
+    Ban { word: "Feature::", within: EVERYWHERE, except: &["metadata-server/namespace/src/"], instead: ONE_FORMAT },
     Ban {
         word: "Filesystem",
         within: &["client/transfer/", "s3-gateway/src/", "csi-driver/src/", "control/src/"],
@@ -503,6 +497,8 @@ fn the_rules_bite() {
         ("control/src/x.rs", "//! X.\nuse rocksdb::DB;\n"),
         ("s3-gateway/src/x.rs", "//! X.\nuse cairn_client::filesystem::Filesystem;\n"),
         ("client/src/x.rs", "//! X.\nfn f(e: E) -> bool { matches!(e, E::TooOld { .. }) }\n"),
+        ("common/net/src/lib.rs", "//! X.\npub mod compat;\n"),
+        ("metadata-server/src/x.rs", "//! X.\nfn f() -> bool { has(Feature::Trash) }\n"),
         ("fuse-client/src/x.rs", "//! X.\nuse fuser::FileAttr;\n"),
         ("chunk-server/src/x.rs", "//! X.\nfn f() { std::fs::write(\"a\", b\"b\"); }\n"),
         ("metadata-server/raft/src/x.rs", "//! X.\nfn f() { tokio::task::spawn_blocking(g); }\n"),

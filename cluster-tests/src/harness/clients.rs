@@ -56,14 +56,6 @@ impl OwnMount {
         Self::client(cluster, name, config, flags, spawn)
     }
 
-    /// Mounts a cluster with the client of an earlier release.
-    pub fn of_release(cluster: &DevCluster, release: &str) -> Self {
-        let (point, log) = (cluster.outside().join(release), cluster.outside().join(format!("{release}.log")));
-        let mut command = Command::new(super::released_programs(release).join("cairn-mount"));
-        command.args(ANY_PORT).arg("--config").arg(cluster.config("mount1")).arg(&point);
-        Self::start(point, log, command, spawn)
-    }
-
     /// Mounts a cluster with a new certificate, for which `cairnctl grant add` gets these flags.
     pub fn with_grant(cluster: &DevCluster, name: &str, grant: &[&str]) -> Self {
         let config = cluster.issue(name);

@@ -70,6 +70,12 @@ impl Shape {
         }
     }
 
+    /// One server of each kind below the release tier, and three in it, for a test that passes with any number. A test
+    /// that only kills leaders uses `Shape { meta: 3, ..Shape::by_scale() }`.
+    pub fn by_scale() -> Self {
+        if cairn_testing::scale() < cairn_testing::FULL { Self::of(1) } else { Self::STANDARD }
+    }
+
     /// Uses disks of this many MiB. A long run writes many times that amount, so it succeeds only if space is
     /// reclaimed.
     pub const fn on_small_disks(self, mib: u32) -> Self {
@@ -141,12 +147,12 @@ impl DevCluster {
         cluster
     }
 
-    /// Mounts a new directory of the three metadata servers and three chunk servers that tests share. The test has its
+    /// Mounts a new directory of the servers that tests share, whose shape is [`Shape::by_scale`]. The test has its
     /// own clients, with their logs and metrics, but everything that concerns a server fails. It must not depend on the
     /// state of the whole cluster either, such as its free space.
     pub fn shared() -> Self {
         if std::env::var_os("CAIRN_KEEP").is_some() {
-            return Self::start();
+            return Self::with_shape(Shape::by_scale());
         }
         let mut cluster = Self::in_new_folder(Shape::of(0));
         cluster.mounts.get_mut().clear();
@@ -160,7 +166,7 @@ impl DevCluster {
 
     /// Returns the cluster of the shared servers, which this test must not end.
     fn shared_servers(&self) -> Option<ManuallyDrop<Self>> {
-        Some(ManuallyDrop::new(Self::at(&self.share.as_ref()?.servers, Shape::STANDARD)))
+        Some(ManuallyDrop::new(Self::at(&self.share.as_ref()?.servers, Shape::by_scale())))
     }
 
     fn in_new_folder(shape: Shape) -> Self {

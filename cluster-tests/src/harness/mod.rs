@@ -60,9 +60,7 @@ pub use own_mount::OwnMount;
 pub use pause::{PauseMeter, Pauses};
 pub use power_loss_host::PowerLossHost;
 pub use process::{Running, Slowed, Stopped, is_alive, mounts_under, signal};
-pub use programs::{
-    cairnctl, program, release_directory, released_programs, require_program, require_sqlite, run, said, shell,
-};
+pub use programs::{cairnctl, program, release_directory, require_program, require_sqlite, run, said, shell};
 pub use s3_request::{S3Connection, S3Key, S3Response};
 pub use seed::{Seed, random_bytes};
 pub use small_disks::SmallDisks;

@@ -12,22 +12,9 @@ fn tools_directory() -> PathBuf {
     own.ancestors().nth(5).expect("tests run from target/PROFILE/build/PACKAGE/HASH/out").to_owned()
 }
 
-/// Returns the directory in which the scripts keep the optimized programs and the programs of former releases.
+/// Returns the directory in which the scripts keep the optimized programs.
 pub fn release_directory() -> PathBuf {
     tools_directory().parent().expect("a profile lies in Cargo's directory").with_file_name("release")
-}
-
-/// Returns the directory with the programs of a former release.
-///
-/// # Panics
-/// If they were not built.
-pub fn released_programs(release: &str) -> PathBuf {
-    let mark = format!("_{}", release.replace('.', "_"));
-    let is_marked = std::thread::current().name().is_none_or(|test| test.contains(&mark));
-    assert!(is_marked, "the name of this test must contain {mark}, so that deploy/test builds that release for it");
-    let directory = release_directory().join(format!("released-{release}"));
-    assert!(directory.join("cairnctl").exists(), "release {release} is not built; run deploy/released {release}");
-    directory
 }
 
 /// Returns the path of one of Cairn's programs or test tools. `CAIRN_PROGRAMS` can name another directory for

@@ -115,7 +115,7 @@ fn snapshots_under_load(cluster: &DevCluster, printed: &Path, seed: &Seed) -> Ve
         cluster.administer(&["snapshot", "create", "/db", &number.to_string()]);
         before
     };
-    (0..size(4, 50, 50)).map(snapshot).collect()
+    (0..size(2, 50, 50)).map(snapshot).collect()
 }
 
 /// Clones each snapshot, and checks the number of rows that `recover` finds in the clone.

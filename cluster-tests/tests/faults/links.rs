@@ -62,8 +62,8 @@ fn a_request_under_way_survives_a_new_address() {
         let transport = QuicTransport::new(&identity(Role::Mount, "mount1")).expect("transport");
         let call = |address: SocketAddr, word: &'static str| {
             let (service, request, timeout) = (Service::Metadata, RequestId::random(), Duration::from_secs(60));
-            let (header, payload, version) = (Bytes::from_static(word.as_bytes()), Vec::new(), Default::default());
-            transport.call(address, Call { service, request, timeout, header, payload, version })
+            let (header, payload) = (Bytes::from_static(word.as_bytes()), Vec::new());
+            transport.call(address, Call { service, request, timeout, header, payload })
         };
         call(server.local_address(), "connects").await.expect("an answer");
         let moves = async {

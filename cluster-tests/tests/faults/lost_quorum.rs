@@ -232,7 +232,7 @@ fn calls_time_out_after_30_seconds_by_default() {
 /// servers can be added again.
 #[test]
 fn the_last_server_goes_on_alone_if_somebody_decides_it() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let mount = cluster.mount(1);
     let (file, folder) = (mount.join("file"), File::open(&mount).expect("open"));
     fs::write(&file, vec![5; 700_000]).expect("write");

@@ -46,7 +46,7 @@ fn wiped_chunk_server_is_filled_again() {
 #[test]
 fn wiped_metadata_server_is_replaced() {
     let seed = Seed::new("wiped_metadata_server");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let tree = cluster.copy_new_tree(150, &mut seed.rng(0));
     let lost = cluster.leader();
     cluster.kill9(&lost);

@@ -3,14 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Slowed, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, Slowed, wait_for};
 use rustix::process::{Pid, Resource, Rlimit, getpriority_process, getrlimit, prlimit};
 
 const BOUND: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_slow_leader_hands_over() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let leader = cluster.leader();
     let slowed = Slowed::new(cluster.pid(&leader).expect("the leader runs"));
     wait_for("another leader", BOUND, || cluster.try_status()?.leader.filter(|now| *now != leader).map(|_| ()));
@@ -43,7 +43,7 @@ fn a_moment_without_descriptors_is_a_moment() {
 /// Threads inherit a priority. A compaction at that of Raft takes the processor from all that serve requests.
 #[test]
 fn compactions_do_not_run_before_requests() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let pid = cluster.pid("meta1").expect("it runs");
     let niceness = |name: &str| -> Vec<i32> {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("threads").flatten();

@@ -98,7 +98,7 @@ fn mounts(cluster: &DevCluster) -> Vec<PathBuf> {
 
 #[test]
 fn no_append_and_no_count_is_lost_when_the_leader_dies() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let mounts = mounts(&cluster);
     let appenders = start(&mounts, "log", true, append);
     let counters = start(&mounts, "counter", false, |file, _, _| increment(file, false));

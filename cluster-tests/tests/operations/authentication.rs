@@ -39,7 +39,6 @@ async fn ask(transport: &QuicTransport, address: SocketAddr, service: Service) -
         // This is not a valid message of any service, so an authorized caller gets a decoding error.
         header: vec![0xff; 16].into(),
         payload: Vec::new(),
-        version: Default::default(),
     };
     transport.call(address, call).await.map(|_| ())
 }
@@ -142,6 +141,6 @@ fn mixed_client(ca: &CertificateDer<'static>, files: &IdentityFiles) -> rustls::
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![certificate], key)
         .expect("certificate and key fit");
-    config.alpn_protocols = cairn_proto::protocol::WireVersion::offered();
+    config.alpn_protocols = vec![cairn_proto::protocol::PROTOCOL.to_string().into_bytes()];
     config
 }

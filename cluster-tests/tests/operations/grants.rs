@@ -23,6 +23,7 @@ use cairn_proto::protocol::metadata::{
     QueryResult, RenameMode, Stamp, TakenFor,
 };
 use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::table_changes::TableUpdate;
 use cairn_runtime::config;
 
 use crate::authentication::transport;
@@ -72,7 +73,7 @@ impl Client {
     fn mutate(&self, mutation: Mutation, taken_for: Vec<TakenFor>) -> MetadataRequest {
         let (session, epoch, slot) = (self.session, SessionEpoch(1), SlotId(0));
         let stamp = Stamp { session, epoch, slot, sequence: 1 };
-        MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for }
+        MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for }
     }
 
     /// It must not be carried out.
@@ -340,13 +341,13 @@ async fn a_revoked_certificate_is_worthless_at_once_and_a_new_one_is_not() {
     let cluster = DevCluster::start();
     let stolen = cluster.issue("laptop");
     let client = Client::open(&stolen).await;
-    let table = client.ask(&MetadataRequest::PartitionTable { known: TableEpoch(0) }).await;
-    let Ok(MetadataReply::Table(Some(table))) = table else { panic!("{table:?}") };
+    let table = client.ask(&MetadataRequest::Table { known: TableEpoch(0) }).await;
+    let Ok(MetadataReply::Table(TableUpdate::Whole(table))) = table else { panic!("{table:?}") };
     let (disk, location) = table.disks.iter().next().expect("a disk");
-    let has = ChunkRequest::Has { disk: *disk, blocks: Vec::new() };
+    let held = ChunkRequest::Held { table: table.epoch, disk: *disk, blocks: Vec::new() };
     let ask_chunk = || async {
         let (id, timeout) = (RequestId::random(), BOUND);
-        request::<_, ChunkReply>(&client.transport, location.address, Service::Chunk, id, timeout, &has, Vec::new())
+        request::<_, ChunkReply>(&client.transport, location.address, Service::Chunk, id, timeout, &held, Vec::new())
             .await
     };
     ask_chunk().await.expect("it is admitted");

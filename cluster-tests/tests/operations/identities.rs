@@ -6,8 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Shape, any_file_contains, cairnctl, program, released_programs, run, wait_for, wait_until,
-    write_config, write_synced,
+    DevCluster, Shape, any_file_contains, cairnctl, program, run, wait_for, wait_until, write_config, write_synced,
 };
 use cairn_net::identity::{ClusterAuthority, Identity, MemberKey, Validity};
 use cairn_net::transport::request;
@@ -15,7 +14,7 @@ use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_proto::protocol::revocation::Revocation;
-use cairn_proto::protocol::{Role, Service, Versioned};
+use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,11 +47,7 @@ fn issue(machines: &Machines, by: &ClusterAuthority, role: Role, name: &str, val
 }
 
 /// Sends one request to the first metadata server of a configuration.
-fn ask<R: DeserializeOwned>(
-    config: &Path,
-    service: Service,
-    message: &(impl Serialize + Versioned + Sync),
-) -> Result<R, String> {
+fn ask<R: DeserializeOwned>(config: &Path, service: Service, message: &(impl Serialize + Sync)) -> Result<R, String> {
     let config = config::load(config).expect("configuration");
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
         let transport = transport(&config.identity);
@@ -262,32 +257,4 @@ fn revoked_servers_get_no_more_data() {
     // A write does not wait for its last copy. A slower machine could only miss a copy that should not exist.
     std::thread::sleep(Duration::from_secs(1));
     assert!(any_file_contains(&machines.path("m2/var"), "AFTER-large") && !any_file_contains(&data, "AFTER-"));
-}
-
-#[test]
-fn machines_that_joined_with_release_0_2_0_keep_their_access() {
-    let mut machines = Machines::with_programs_in(released_programs("0.2.0"), 1);
-    for (machine, role) in [(2, "admin"), (3, "mount"), (4, "admin")] {
-        join(&machines, machine, &["--for", role]);
-    }
-    let unused_token = machines.token(&["--for", "admin"]);
-    let [administrator, mount, absent] =
-        [(2, "admin"), (3, "mount"), (4, "admin")].map(|(machine, role)| machines.config(machine, role));
-    machines.use_todays_programs();
-    let server = machines.config(1, "meta");
-    machines.stop(&server);
-    machines.start_first_metadata_server();
-    // A cluster without files raises its level unasked.
-    wait_until("feature level 6", BOUND, || machines.json(&["status"])["access"]["admits_first_use"] == true);
-    run(cairnctl(&["token", "list", "--config"]).arg(&administrator));
-    renew(&mount).expect("it joined with the release");
-    succeeded(&machines.try_join(5, &[&unused_token]));
-
-    machines.administer(&["certificate", "require-records"]);
-    for recorded in [&administrator, &mount, &machines.config(5, "admin")] {
-        renew(recorded).expect("its key is recorded");
-    }
-    assert!(renew(&absent).expect_err("it has not connected since the upgrade").contains("no record"));
-    succeeded(&admit(&machines, &absent));
-    renew(&absent).expect("it is admitted");
 }

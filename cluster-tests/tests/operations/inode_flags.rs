@@ -56,14 +56,6 @@ fn the_flags_bind_every_client_as_they_do_on_ext4() {
     check_flags_bind(&cluster, &[("same", cluster.mount(1)), ("second", cluster.add_mount())]);
 }
 
-#[test]
-fn the_flags_bind_a_client_of_0_3_0() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
-    let old = OwnMount::of_release(&cluster, "0.3.0");
-    check_flags_bind(&cluster, &[("old", old.point().to_owned())]);
-    check_flags_stay(&cluster, &[(old.point(), AS_USER)]);
-}
-
 /// Checks that each of the callers, in its mount, can neither set nor clear a flag.
 fn check_flags_stay(cluster: &DevCluster, callers: &[(&Path, &str)]) {
     run(&mut shell(&cluster.mount(1), "touch free fixed; chown 1000 free fixed; chattr +i fixed"));

@@ -108,10 +108,7 @@ fn machines_join_with_a_token_and_nothing_else() {
 
     let has_leader = || machines.administrator(&["token", "list"]).status.success().then_some(());
     wait_for("a leader", BOUND, has_leader);
-    let token = wait_for("the feature level", BOUND, || {
-        let made = machines.administrator(&["token", "create", "--for", "server", "--uses", "2"]);
-        made.status.success().then(|| String::from_utf8(made.stdout).expect("text").trim().to_owned())
-    });
+    let token = machines.token(&["--for", "server", "--uses", "2"]);
     machines.switch_the_trash_off_and_restart();
     assert!(failed(&machines.try_join(2, &[&token[..token.len() - 1]])).contains("copy the whole line again"));
     machines.join(2, &token);

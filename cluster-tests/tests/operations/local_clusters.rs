@@ -6,8 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Shape, any_file_contains, cairnctl, is_alive, mounts_under, names, program, released_programs, run,
-    said, write_synced,
+    DevCluster, Shape, any_file_contains, cairnctl, is_alive, mounts_under, names, program, run, said, write_synced,
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -113,7 +112,9 @@ fn a_cluster_that_is_out_of_reach_is_not_taken_for_stopped() {
 }
 
 /// A copy of the directory has no processes and mounts, whereas a renamed directory keeps them.
-fn copy_and_rename(cluster: &DevCluster) {
+#[test]
+fn a_running_cluster_follows_a_rename_but_not_a_copy() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let pids: Vec<i32> = cluster.everything().iter().map(|name| cluster.pid(name).expect("it runs")).collect();
     let (copy, renamed) = (cluster.outside(), cluster.data().with_file_name("renamed"));
     run(Command::new("cp").args(["-a", "cluster.toml", "config", "log", "run"]).arg(&copy).current_dir(cluster.data()));
@@ -132,20 +133,6 @@ fn copy_and_rename(cluster: &DevCluster) {
     fs::remove_file(renamed.join("run/chunk1.pid")).expect("remove");
     assert!(!dev("down", &renamed, 0, "data remains").contains("left alone"));
     assert!(!pids.into_iter().any(is_alive) && mounts_under(&cluster.mount(1)).is_empty());
-}
-
-#[test]
-fn a_running_cluster_follows_a_rename_but_not_a_copy() {
-    copy_and_rename(&DevCluster::with_shape(Shape::of(1)));
-}
-
-#[test]
-fn a_cluster_that_0_4_0_has_started_is_recognized() {
-    let cluster = DevCluster::on_data(Shape::of(1), |data, point| {
-        let mut up = Command::new(released_programs("0.4.0").join("cairnctl"));
-        run(up.args(["dev", "up", "--meta=1", "--chunk=1", "--data", utf8(data), "--mount", utf8(point)]));
-    });
-    copy_and_rename(&cluster);
 }
 
 #[test]

@@ -25,8 +25,6 @@ pub(crate) struct Machines {
     network: [u8; 2],
     running: Vec<Running>,
     mounts: Vec<PathBuf>,
-    /// The directory of a former release whose programs are used.
-    release: Option<PathBuf>,
 }
 
 impl Machines {
@@ -34,37 +32,16 @@ impl Machines {
         let folder = tempfile::Builder::new().prefix("cairn-joining-").tempdir().expect("temporary folder");
         // A network of its own on the loopback: other tests run beside this one.
         let network = [rand::random_range(20..250), rand::random()];
-        Self { folder, network, running: Vec::new(), mounts: Vec::new(), release: None }
+        Self { folder, network, running: Vec::new(), mounts: Vec::new() }
     }
 
     /// Creates a cluster on machine 1, and waits until it can issue tokens.
     pub(crate) fn with_cluster(replicas: u8) -> Self {
-        Self::create(Self::new(), replicas)
-    }
-
-    /// Does the same with the programs of a former release.
-    pub(crate) fn with_programs_in(release: PathBuf, replicas: u8) -> Self {
         let mut machines = Self::new();
-        machines.release = Some(release);
-        Self::create(machines, replicas)
-    }
-
-    /// Uses today's programs for everything that is started from now on.
-    pub(crate) fn use_todays_programs(&mut self) {
-        self.release = None;
-    }
-
-    pub(crate) fn program(&self, name: &str) -> PathBuf {
-        self.release.as_ref().map_or_else(|| program(name), |release| release.join(name))
-    }
-
-    fn create(mut machines: Self, replicas: u8) -> Self {
         let create = ["cluster", "create", "--replicas", &replicas.to_string()];
         let said = run(&mut machines.command(1, &create));
         machines.start(&said);
-        wait_until("the newest feature level", BOUND, || {
-            machines.json(&["status"])["feature_level"].as_u64() > Some(1)
-        });
+        wait_until("a leader", BOUND, || machines.administrator(&["token", "list"]).status.success());
         machines
     }
 
@@ -92,7 +69,7 @@ impl Machines {
 
     /// `cairnctl` on a machine, with the arguments that make it one of its own.
     pub(crate) fn command(&self, machine: u8, arguments: &[&str]) -> Command {
-        let mut command = Command::new(self.program("cairnctl"));
+        let mut command = Command::new(program("cairnctl"));
         let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine).to_string();
         command.args(arguments).args(["--no-start", "--name", &format!("m{machine}"), "--address", &address]);
         command.arg("--config-dir").arg(self.path(&format!("m{machine}/etc")));
@@ -113,7 +90,7 @@ impl Machines {
             let log = File::create(Path::new(config).with_extension("log")).expect("log");
             // As under `cairnctl dev`, a server has its own session, and with it its own share of the processors.
             let mut command = Command::new("setsid");
-            self.running.push(Running::start(command.arg(self.program(name)).args(["--config", config]).stderr(log)));
+            self.running.push(Running::start(command.arg(program(name)).args(["--config", config]).stderr(log)));
         }
     }
 
@@ -138,7 +115,7 @@ impl Machines {
     }
 
     pub(crate) fn administrator(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(self.program("cairnctl"));
+        let mut command = Command::new(program("cairnctl"));
         command.args(arguments).arg("--config").arg(self.config(1, "admin")).output().expect("cairnctl starts")
     }
 
@@ -211,7 +188,7 @@ impl Machines {
         let point = self.path(&format!("m{machine}/mount"));
         let config = self.config(machine, "mount");
         let log = File::create(config.with_extension("log")).expect("log");
-        let mut command = Command::new(self.program("cairn-mount"));
+        let mut command = Command::new(program("cairn-mount"));
         self.running.push(Running::start(command.arg("--config").arg(config).arg(&point).stderr(log)));
         self.mounts.push(point.clone());
         wait_until("the mount", BOUND, || !mounts_under(&point).is_empty());

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, PauseMeter, Running, Seed, cairnctl, free_address, program, run, wait_until, write_config,
+    DevCluster, PauseMeter, Running, Seed, Shape, cairnctl, free_address, program, run, wait_until, write_config,
 };
 
 /// Longest time until a new server has caught up, on a busy machine.
@@ -77,7 +77,7 @@ fn members(cluster: &DevCluster) -> Vec<String> {
 #[test]
 fn the_metadata_group_grows_and_shrinks_under_programs() {
     let seed = Seed::new("metadata_group");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let tree = cluster.copy_new_tree(150, &mut seed.rng(0));
     let meter = PauseMeter::start(&cluster.mount(1).join("pauses"));
     let joined = ["meta4", "meta5"].map(|name| add(&cluster, name));
@@ -106,7 +106,7 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
 #[test]
 fn all_metadata_servers_move_to_other_addresses_under_programs() {
     let seed = Seed::new("new_addresses");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let tree = cluster.copy_new_tree(50, &mut seed.rng(0));
     let meter = PauseMeter::start(&cluster.mount(1).join("pauses"));
     let moved = ["meta1", "meta2", "meta3"].map(|name| move_away(&cluster, name));

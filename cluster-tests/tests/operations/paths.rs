@@ -4,8 +4,6 @@ use std::path::Path;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, run, said, shell};
 
-use crate::quotas::du_as_user;
-
 /// `c` runs a command, and `p` prints the path that it reports. `guest` describes a path with the certificate of a
 /// confined client. `without_proc` runs a command as in a chroot.
 const FUNCTIONS: &str = r#"
@@ -151,14 +149,4 @@ fn a_mount_that_hangs_fails_only_its_own_paths() {
     let _stopped = Stopped::new(hung.pid());
     let cases = [("p du /a; p du $M/a", "</a>\n</a>"), ("! c du $OUT/hung/a", "has not responded")];
     check(&cluster, Path::new("/"), &cases);
-}
-
-#[test]
-fn a_mount_of_0_4_0_is_recognized_by_its_directories() {
-    let (cluster, other) = (cluster(), cluster());
-    let old = OwnMount::of_release(&cluster, "0.4.0");
-    check(&cluster, old.point(), &[("p du $PWD; cd a; p du .; p info f", "</>\n</a>\n</a/f>")]);
-    check(&other, old.point(), &[("! c du $PWD/a", "does not name its cluster")]);
-    let (code, text) = du_as_user(old.point(), "a");
-    assert!(code == 0 && text.contains("/0.4.0/a: 1 B, 4 inodes\nthis mount is too old to show quotas"), "{text}");
 }

@@ -118,7 +118,7 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
 }
 
 /// Runs `cairnctl du` in a directory, as a user who has no certificate and may be unable to reach the program.
-pub(crate) fn du_as_user(directory: &Path, arguments: &str) -> (i32, String) {
+fn du_as_user(directory: &Path, arguments: &str) -> (i32, String) {
     let script = format!("setpriv --reuid 1000 --regid 1000 --clear-groups /proc/self/fd/3 du {arguments} 3<$CTL");
     said(shell(directory, &script).env("CTL", program("cairnctl")))
 }

@@ -150,7 +150,7 @@ fn a_file_that_is_overwritten_for_long_takes_little_more_than_its_size() {
 #[test]
 fn a_full_cluster_is_filled_again_and_again() {
     let disk_mib = size(256, 768, 768) as u32;
-    let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(disk_mib));
+    let cluster = DevCluster::with_shape(Shape::by_scale().on_small_disks(disk_mib));
     let (mount, mut rng) = (cluster.mount(1), Seed::new("filled again").rng(0));
     let used = || {
         let space = rustix::fs::statvfs(&mount).expect("statvfs");

@@ -14,7 +14,7 @@ const SIZE: usize = 1 << 20;
 
 #[test]
 fn an_idle_mount_sees_all_changes_even_after_a_failover() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let (idle, busy) = (cluster.mount(1), cluster.add_mount());
     // The gauge rises before the leader has agreed. The leader then stores the idleness ahead of any later commit.
     let is_idle = |line: &str| line.contains("/mount1 ") && line.contains("  idle");

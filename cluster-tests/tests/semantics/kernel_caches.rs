@@ -335,7 +335,7 @@ fn a_mount_that_removes_many_files_is_back_in_time() {
 }
 
 fn change_the_leader_after_many_removals(back_within: Duration) {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let folder = cluster.mount(1).join("churn");
     fs::create_dir(&folder).expect("mkdir");
     let check_ins = || cluster.log("mount1").matches("checks in with another leader").count();

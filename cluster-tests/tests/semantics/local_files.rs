@@ -16,8 +16,8 @@ const ALL: &str = "cairn_mount_get_bytes_total";
 /// A user who is neither root nor the servers' user.
 const STRANGER: u32 = 54_321;
 
-/// Connects to each local socket of the chunk server with this address, also under the names of earlier releases. It
-/// asks for a block without a certificate, and prints the sizes of the challenge and of the response.
+/// Connects to each local socket of the chunk server with this address. It asks for a block without a certificate,
+/// and prints the sizes of the challenge and of the response.
 const ASK: &str = "
 import socket, sys
 def receive(mount):
@@ -25,13 +25,10 @@ def receive(mount):
         return len(mount.recv(1000))
     except OSError:
         return 0
-for name, kind in [('blocks/1', socket.SOCK_SEQPACKET), ('requests/2', socket.SOCK_STREAM),
-                   ('blocks/2', socket.SOCK_STREAM), ('requests/3', socket.SOCK_STREAM)]:
-    mount = socket.socket(socket.AF_UNIX, kind)
+for name in ['blocks/7', 'requests/7']:
+    mount = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     mount.bind('')
-    if mount.connect_ex('\\0cairn-' + name + '/' + sys.argv[1]):
-        print('closed', end=' ')
-        continue
+    mount.connect('\\0cairn-' + name + '/' + sys.argv[1])
     challenge = receive(mount)
     if challenge:
         mount.send(bytes([34, 1, 1]) + bytes(125))
@@ -124,5 +121,5 @@ fn a_process_without_a_certificate_gets_no_file_even_as_root() {
         use std::os::unix::process::CommandExt;
         run(Command::new("python3").args(["-c", ASK, address]).uid(user).current_dir("/")).trim().to_owned()
     };
-    assert_eq!([answered(0), answered(STRANGER)], ["closed closed 16+0 16+0", "closed closed 0+0 0+0"]);
+    assert_eq!([answered(0), answered(STRANGER)], ["16+0 16+0", "0+0 0+0"]);
 }

@@ -100,7 +100,7 @@ fn fstat_shows_sendfile_and_splice_the_end_of_a_growing_file() {
 /// The reader reclaims its leases from the new leader, which recalls them again when it commits the buffered writes.
 #[test]
 fn a_read_that_waits_for_an_election_sees_that_another_client_has_extended_the_file() {
-    let cluster = DevCluster::with_shape(Shape::STANDARD);
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let mounts = [cluster.mount(1), cluster.add_mount()];
     for round in 0..2 {
         let shared = |number| shared_file([&mounts[0], &mounts[1]], &format!("{round}-{number}"));

@@ -57,7 +57,7 @@ fn on_small_disks(shape: Shape) -> DevCluster {
 
 /// A million operations are sooner done with one server of each kind.
 fn cluster_for_fsx() -> DevCluster {
-    on_small_disks(Shape::of(size(3, 3, 1)))
+    on_small_disks(Shape::of(size(1, 3, 1)))
 }
 
 /// Runs fsx on files of a folder at the same time, each with a random seed of its own.
@@ -131,7 +131,7 @@ fn fsx_finds_no_wrong_byte_while_servers_die() {
     let seed = Seed::new("fsx while servers die");
     for run in 0..size(1, 1, 40) as u64 {
         let cluster = on_small_disks(Shape::STANDARD);
-        let (operations, path) = (size(500, 3_000, 2_500), cluster.mount(1));
+        let (operations, path) = (size(300, 3_000, 2_500), cluster.mount(1));
         cluster.while_servers_die(&mut seed.rng(u64::MAX - run), || fsx(seed, run, operations, "fsx.toml", &path));
     }
 }

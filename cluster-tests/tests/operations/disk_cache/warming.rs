@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{OwnMount, SmallDisks, program, run, sync, write_synced};
+use cairn_cluster_tests::harness::{SmallDisks, program, run, sync, write_synced};
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, listxattr, setxattr};
 use rustix::io::Errno;
 use serde_json::Value;
@@ -170,13 +170,4 @@ fn a_path_without_a_cache_is_explained() {
     }
     assert_fails(&mut command("clear", cluster.outside()), "cache clear");
     assert!(cluster.outside().join("local").exists());
-}
-
-#[test]
-fn a_client_of_0_3_0_is_too_old_for_a_cache() {
-    let cluster = cluster();
-    let old = OwnMount::of_release(&cluster, "0.3.0");
-    for verb in ["warm", "status"] {
-        assert_fails(&mut command(verb, old.point()), "too old to have a disk cache");
-    }
 }

@@ -39,19 +39,9 @@ fn a_terminal_names_a_busy_writer_among_five_quiet_clients_in_time() {
 
 #[test]
 fn a_client_sees_only_its_own_load_and_an_administrator_sees_all() {
-    check_views(None);
-}
-
-#[test]
-fn only_an_administrator_learns_of_a_client_of_0_3_0() {
-    check_views(Some("0.3.0"));
-}
-
-fn check_views(older_release: Option<&str>) {
     let cluster = DevCluster::with_shape(Shape::of(1));
     run(&mut shell(&cluster.mount(1), "mkdir -m 777 guest; sync ."));
-    let ((config, guest), old) =
-        (guest(&cluster), older_release.map(|release| OwnMount::of_release(&cluster, release)));
+    let (config, guest) = guest(&cluster);
     let writers =
         [writer(guest.point(), "own"), writer(&cluster.mount(1), "shared"), writer(&cluster.add_mount(), "shared")];
     wait_until("all three writers", BOUND, || {
@@ -61,7 +51,6 @@ fn check_views(older_release: Option<&str>) {
             && column(&all["paths"], "path").contains(&"/guest/own".into())
             && column(&all["contended"], "path") == ["/shared"]
             && column(&all["users"], "user")[0] == 0
-            && all["older_clients"] == u32::from(old.is_some())
     });
     // The other clients keep reporting for this administrator.
     let _watcher = Running::start(cluster.command(&["top", "--count", "1000"]).stdout(Stdio::null()));
@@ -69,7 +58,7 @@ fn check_views(older_release: Option<&str>) {
     // On a busy machine, a report may contain only the close by the writer's `sleep`.
     let is_writer = |row: &serde_json::Value| row["path"] == "/own" && row["pid"] == writers[0].pid();
     let own = wait_for("the guest's writer", BOUND, || Some(sample()).filter(|own| is_writer(&own["paths"][0])));
-    assert_eq!([&own["busy_clients"], &own["older_clients"]], [1, 0]);
+    assert_eq!(own["busy_clients"], 1);
     assert!(column(&own["contended"], "inode").is_empty() && !own.to_string().contains("shared"), "{own}");
     let full = std::fs::File::create("/dev/full").expect("open");
     assert!(!cluster.command(&["top"]).stdout(full).status().expect("cairnctl starts").success());

@@ -3,7 +3,7 @@
 use std::fs;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Shape, cairnctl, names, open, program, require_sqlite, run, said, shell, sync, wait_until,
+    DevCluster, Shape, cairnctl, names, open, program, require_sqlite, run, said, shell, sync, wait_until,
 };
 use serde_json::{Value, json};
 
@@ -205,17 +205,4 @@ fn a_restore_opens_private_files_only_with_consent() {
         cluster.administer(&[&["trash", "restore", "/work/report", "--to", "/open"], consent].concat());
     }
     assert_eq!(names(&mount.join("open")), ["report"]);
-}
-
-#[test]
-fn a_removal_by_a_client_of_0_4_0_is_undone() {
-    let cluster = with_trash(Shape::of(1));
-    let old = OwnMount::of_release(&cluster, "0.4.0");
-    let tree = old.point().join("tree");
-    populate(&tree);
-    let before = contents(&tree);
-    settle(&cluster, &tree);
-    remove_synced(&tree);
-    cluster.administer(&["trash", "restore", "/tree"]);
-    assert!(contents(&tree) == before, "{}", run(&mut shell(&tree, "ls -lRn --full-time")));
 }

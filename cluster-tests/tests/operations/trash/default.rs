@@ -2,16 +2,9 @@
 
 use std::fs;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, cairnctl, run, sync, wait_until, write_synced};
+use cairn_cluster_tests::harness::{DevCluster, Shape, cairnctl, run, sync, write_synced};
 
-use super::support::BOUND;
-
-/// Returns the retention time after the leader has decided about it.
 fn keep_s(cluster: &DevCluster) -> Option<u64> {
-    wait_until("the leader's decision", BOUND, || {
-        let workers = cluster.administer(&["workers"]);
-        workers.lines().any(|line| line.contains("feature-level") && line.contains("finished"))
-    });
     cluster.json(&["status"])["trash"]["keep_s"].as_u64()
 }
 

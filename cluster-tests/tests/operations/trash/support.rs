@@ -24,8 +24,8 @@ pub(super) fn summary(cluster: &DevCluster) -> Value {
     })
 }
 
-/// Syncs a directory, and waits until the clients have released their files. Until then, a removal by another client or
-/// by one of 0.4.0 marks them as possibly incomplete.
+/// Syncs a directory, and waits until the clients have released their files. Until then, a removal by another client
+/// marks them as possibly incomplete.
 pub(crate) fn settle(cluster: &DevCluster, directory: &Path) {
     sync(directory);
     wait_until("the release of all files", BOUND, || {

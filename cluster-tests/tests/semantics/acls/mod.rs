@@ -66,7 +66,7 @@ fn lists_do_what_they_do_on_a_local_file_system() {
 #[test]
 fn a_list_that_one_mount_sets_counts_on_the_other() {
     NEEDED.into_iter().for_each(|(name, package)| require_program(name, package));
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();
     cases.run(two_mounts::CASES, &one, &two);

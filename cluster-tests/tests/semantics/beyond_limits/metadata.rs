@@ -108,7 +108,7 @@ fn the_block_count_falls_on_all_clients_after_a_large_truncation() {
 
 #[test]
 fn a_file_that_was_moved_out_of_a_grant_fails_no_request_for_other_files() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let all = cluster.mount(1);
     fs::create_dir(all.join("team")).expect("mkdir");
     for name in ["moved", "stays"] {

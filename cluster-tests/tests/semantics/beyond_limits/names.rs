@@ -20,7 +20,7 @@ fn make_empty_file(path: &Path) {
 #[test]
 fn open_files_survive_removal_during_a_failover() {
     const FILES: usize = 20;
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     // The kernel locks the directory during a removal, so each file has its own.
     for number in 0..FILES {

@@ -39,7 +39,7 @@ const LARGE_CASES: &[(&str, Case)] = &[
 
 #[test]
 fn two_mounts_behave_like_ext4_beyond_the_limits() {
-    compare_with_ext4(&DevCluster::start(), CASES);
+    compare_with_ext4(&DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() }), CASES);
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn system_calls_do_what_they_do_on_ext4() {
     let seen: usize = local.iter().map(|(_, seen)| seen.len()).sum();
     assert!(seen > 0, "no case of this test has CAIRN_CASE in its name");
     // What is looked at are the calls: a million names are made sooner where one server of each kind is enough.
-    let cluster = DevCluster::with_shape(Shape::of(size(3, 3, 1)));
+    let cluster = DevCluster::with_shape(Shape::of(size(1, 3, 1)));
     // The cases run setuid programs and open devices, so this clears `nosuid` and `nodev`.
     rustix::mount::mount_remount(cluster.mount(1), rustix::mount::MountFlags::BIND, c"").expect("a remount");
     let mounted = observe_all(&cluster.mount(1), || cluster.add_mount());

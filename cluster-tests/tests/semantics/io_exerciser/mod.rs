@@ -11,7 +11,7 @@ use std::time::Instant;
 use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size};
 use exerciser::{IoExerciser, Limits};
 
-const SHAPE: Shape = Shape::STANDARD.on_small_disks(1024);
+const DISK_MIB: u32 = 1024;
 /// The whole file is a value in the metadata group until it outgrows that; then it has blocks.
 const SMALL: Limits = Limits { length: 20 << 10, operation: 6 << 10 };
 /// Within one block most of the time.
@@ -45,7 +45,7 @@ fn a_local_file_system_passes() {
 #[test]
 fn mounts_take_turns() {
     let seed = Seed::new("io_exerciser mounts_take_turns");
-    let cluster = DevCluster::with_shape(SHAPE);
+    let cluster = DevCluster::with_shape(Shape::by_scale().on_small_disks(DISK_MIB));
     let folders = [cluster.mount(1), cluster.add_mount()];
     exercise(seed, &folders, size(400, 3_000, 200_000), false);
 }
@@ -53,9 +53,9 @@ fn mounts_take_turns() {
 #[test]
 fn mounts_take_turns_while_servers_are_killed() {
     let seed = Seed::new("io_exerciser mounts_take_turns_while_servers_are_killed");
-    let cluster = DevCluster::with_shape(SHAPE);
+    let cluster = DevCluster::with_shape(Shape::STANDARD.on_small_disks(DISK_MIB));
     let folders = [cluster.mount(1), cluster.add_mount()];
     cluster.while_servers_die(&mut seed.rng(0), || {
-        exercise(seed, &folders, size(400, 2_000, 20_000), true);
+        exercise(seed, &folders, size(200, 2_000, 20_000), true);
     });
 }

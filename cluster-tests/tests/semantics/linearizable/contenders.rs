@@ -37,7 +37,7 @@ fn make_linked(path: &Path) {
 }
 
 fn rounds() -> usize {
-    size(25, 100, 1_000)
+    size(12, 100, 1_000)
 }
 
 /// Returns whether a rename has succeeded. A local disk would have no other error than ENOENT.

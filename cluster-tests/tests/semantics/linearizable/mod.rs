@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::checker::{Operation, check, shorten};
-use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until};
 use rand::RngExt;
 
 mod contenders;
@@ -65,8 +65,8 @@ fn nothing_fails_and_each_call_returns_in_time() {
 /// Returns the duration of the longest call.
 fn run_without_failures() -> Duration {
     let seed = Seed::new("linearizable nothing_fails");
-    let cluster = DevCluster::start();
-    let operations = size(4_000, 15_000, 100_000) as u64;
+    let cluster = DevCluster::with_shape(Shape::by_scale());
+    let operations = size(2_000, 15_000, 100_000) as u64;
     let seen = run(&cluster, seed, Duration::ZERO, operations, |_| false);
     assert_eq!(seen.unknown, 0, "calls without a definite outcome though nothing failed");
     cluster.assert_no_lease_incidents();

@@ -25,7 +25,7 @@ fn kill_of_a_mount_frees_its_locks_in_time() {
 /// The locks must be free at most `margin` after the session timeout.
 fn kill_the_mount_of_a_holder(margin: Duration) {
     const SESSION_TIMEOUT: Duration = Duration::from_secs(12);
-    let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=12000"));
+    let cluster = DevCluster::with_shape(Shape::by_scale().with_timeouts("session_ms=12000"));
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (mut a, mut b) = two_lockers(&two, &one, "f");
     a.expect("flock f ex try", "ok");
@@ -37,7 +37,7 @@ fn kill_the_mount_of_a_holder(margin: Duration) {
     let answer = c.ask("flock f sh try");
     // On a very slow machine the session may have ended by now.
     let has_expired =
-        || ["meta1", "meta2", "meta3"].iter().any(|name| cluster.counter(name, SESSIONS_EXPIRED, "") > 0.0);
+        || cluster.metadata_servers().iter().any(|name| cluster.counter(name, SESSIONS_EXPIRED, "") > 0.0);
     let is_refused = answer == format!("errno {}", libc::EAGAIN);
     assert!(is_refused || (answer == "ok" && has_expired()), "{answer}, although the holder's session has not ended");
     assert_eq!(b.answer(SESSION_TIMEOUT + margin).as_deref(), Some("ok"));
@@ -51,7 +51,7 @@ fn kill_the_mount_of_a_holder(margin: Duration) {
 #[test]
 fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
     // The session of the dead mount cannot time out during the test.
-    let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=3600000"));
+    let cluster = DevCluster::with_shape(Shape::by_scale().with_timeouts("session_ms=3600000"));
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (mut a, mut b) = two_lockers(&two, &one, "f");
     a.expect("flock f ex try", "ok");
@@ -78,7 +78,7 @@ fn waits_that_outlive_the_leader_end_in_time() {
 }
 
 fn kill_the_leader_during_waits(killed_within: Duration, woken_within: Duration) {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (here, there) = file(&one, &two, "f");
     let mut a = Locker::with("f", "w", &here);
@@ -143,7 +143,7 @@ fn a_wait_continues_after_its_session_has_expired() {
 /// Locks stay mutually exclusive across leader changes.
 #[test]
 fn nothing_is_lost_under_a_lock_while_leaders_die() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::by_scale() });
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let kills = size(1, 2, 10);
     for how in ["flock", "posix"] {

@@ -37,7 +37,7 @@ const TIMEOUTS: &[&str] = &[
     "could not serve clients for a while",
     "a part of this process does not respond",
     "much slower than it should be",
-    "no majority has sent its time",
+    "metadata servers to send their time",
     "no metadata leader answered within",
     "no answer within",
     "no response to a mutation yet",

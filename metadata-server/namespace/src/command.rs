@@ -104,7 +104,7 @@ pub enum Action {
         /// Blocks and the disks that lack them.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Works like `RecordRepaired` without generations. Only old logs contain it. Outcome: `Done`.
+    /// Removes replicas from the repair queue, whatever generation their entries require. Outcome: `Done`.
     RecordRepair {
         /// The repaired replicas, each as its block and its disk.
         repaired: Vec<(BlockId, DiskId)>,

@@ -91,17 +91,18 @@ pub fn skip_fewer_inodes(
 /// Replaces the backup's keys, revocations and grants with those of an access list that is newer than the backup.
 pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessList) -> Result<(), StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
-    let records_keys = state.follows(Rule::KeyRecords)?;
     for entry in later.entries() {
         match entry {
             AccessEntry::Revocation(revocation) => ops::revoke_by_date(state, revocation)?,
-            AccessEntry::Key(record) if records_keys => ops::put_key(state, record)?,
+            AccessEntry::Key(record) => ops::put_key(state, record)?,
             AccessEntry::Grant(name, grant) => ops::grant(state, name, *grant)?,
-            AccessEntry::Key(_) | AccessEntry::ChunkServer(_) => {}
+            AccessEntry::ChunkServer(_) => {}
         }
     }
-    if records_keys && later.policy() == RecordPolicy::Required {
+    if later.policy() == RecordPolicy::Required {
         ops::require_records(state)?;
+        // With a stored value, the migration of an old backup cannot lift the requirement again.
+        state.set_counter(Counter::AdmitsFirstUse, 0);
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use super::rules::{self, Rule};
 use super::{defrag_scan, name_index, recount, usage_count};
 use crate::keys::Counter;
 use crate::ops::stamps;
+use crate::read;
 use crate::records::Cluster;
 use crate::state::State;
 use crate::storage::StorageError;
@@ -41,8 +42,10 @@ pub(crate) fn to(state: &mut State<'_, '_>, level: u32) -> Result<(), StorageErr
     if begins(Rule::KeyRecords) {
         state.next(Counter::Revocations, 0)?;
         // The cluster must still admit the machines that have joined, so it records each key when it is first used.
+        // Only a restore with a later access list can have decided otherwise.
         if cluster.feature_level == FORMAT_WITH_UNRECORDED_KEYS {
-            state.set_counter(Counter::AdmitsFirstUse, 1);
+            let admits = read::counter(state.view(), Counter::AdmitsFirstUse, 1)?;
+            state.set_counter(Counter::AdmitsFirstUse, admits);
         }
     }
     state.put_cluster(Cluster { feature_level: level, ..cluster });

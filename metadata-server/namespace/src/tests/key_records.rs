@@ -10,6 +10,7 @@ use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::revocation::Revocation;
 
 use crate::command::{Action, Outcome};
+use crate::migrate::FORMAT;
 use crate::migrate::rules::Rule;
 use crate::test_kit::machine::Machine;
 use crate::{access_list, restored, tokens};
@@ -109,4 +110,19 @@ fn a_later_list_brings_a_backup_up_to_date() {
     assert_eq!(list(&backup).entries(), list(&later).entries());
     assert!(tokens::all(&backup.base).unwrap().is_empty());
     backup.check();
+}
+
+#[test]
+fn a_backup_without_key_records_gets_those_of_a_later_list_and_its_policy() {
+    for policy in [RecordPolicy::FirstUse, RecordPolicy::Required] {
+        let (mut backup, mut later) = (Machine::at_level(5), Machine::at_level(5));
+        later.raise_to(FORMAT);
+        record(&mut later, &key(Role::Mount, "joined", 1), None);
+        if policy == RecordPolicy::Required {
+            later.act(Action::RequireKeyRecords);
+        }
+        backup.base.transact(|tx| restored::update_access(tx, Timestamp::default(), &list(&later)).unwrap());
+        backup.raise_to(FORMAT);
+        assert_eq!((list(&backup).policy(), list(&backup).entries()), (policy, list(&later).entries()));
+    }
 }

@@ -112,7 +112,7 @@ impl Reporter {
                 }
                 Ok(_) => tracing::error!("the metadata leader sent an unexpected response to a registration"),
                 Err(error @ LeaderError::Refused(_)) => {
-                    tracing::error!(%error, "this server is not part of the cluster");
+                    tracing::error!(%error, "the metadata servers have refused this server");
                     tokio::time::sleep(REJECTED_DELAY).await;
                     continue;
                 }

@@ -100,7 +100,7 @@ impl RequestHandler for Leader {
                     disks: (0..registration.disks.len()).map(|disk| DiskId((10 * number + disk) as u32)).collect(),
                 }
             }
-            ChunkControlRequest::Heartbeat { heartbeat, .. } => {
+            ChunkControlRequest::Heartbeat { heartbeat, address, .. } => {
                 if state.refuses_reports {
                     state.refused_reports += 1;
                     return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
@@ -114,7 +114,8 @@ impl RequestHandler for Leader {
                 state.repaired.extend(repaired);
                 let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk.0 / 10 == task.disk.0 / 10);
                 let tasks = state.tasks.iter().filter(mine).cloned().collect();
-                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register: false, servers: Vec::new() }
+                let register = state.servers[heartbeat.node.0 as usize].2 != address;
+                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register, servers: Vec::new() }
             }
             ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
             ChunkControlRequest::MetadataFloors => ChunkControlReply::MetadataFloors(Vec::new()),

@@ -45,6 +45,7 @@ use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::workers::WorkerState;
 use cairn_proto::protocol::{FsError, PROTOCOL, Protocol, Role, ServiceError};
+use cairn_proto::table_changes::TableUpdate;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Error, Format, FormatHolder, Samples, Tracer, TracerConfig};
@@ -114,6 +115,7 @@ fn service_messages() -> Tracer {
         QueryResult,
         RecallScope,
         SessionEvent,
+        TableUpdate,
         LossKind,
         StopKind,
         Location,

@@ -12,6 +12,13 @@ fn begin_in_turn(table: &mut LeaseTable, sender: SessionId, holder: Option<Sessi
     change
 }
 
+/// Answers the newest recall first. The answer to the recall of a released lease would serve the later ones too.
+fn answer_backwards(table: &mut LeaseTable, session: SessionId, at: u64) {
+    for (_, ticket, ..) in recalls(table, session, at).into_iter().rev() {
+        table.recall_done(session, ticket, false, ms(at)).unwrap();
+    }
+}
+
 /// Returns for each new recall of a session whether the session may finish its turn first.
 fn may_finish_turn(table: &mut LeaseTable, session: SessionId) -> Vec<bool> {
     table.take_recalls(session, ms(0)).into_iter().map(|recall| recall.options.after_turn).collect()
@@ -80,7 +87,7 @@ fn only_wasted_turns_make_an_inode_contended() {
             let change = begin_in_turn(&mut table, next, Some(holder), began);
             table.released(holder, X, ms(ended));
             for session in [holder, C] {
-                answer(&mut table, session, false, ended);
+                answer_backwards(&mut table, session, ended);
             }
             assert_eq!(table.poll(change, ms(ended)), ready());
             table.finish(change, &[], ms(ended));
@@ -104,7 +111,7 @@ fn a_turn_with_local_locks_is_not_wasted_if_one_client_waits() {
             }
             table.need(change, &[Need { exclusive: Some(holder), ..changes(X) }], ms(turn));
             table.released(holder, X, ms(turn));
-            answer(&mut table, holder, false, turn);
+            answer_backwards(&mut table, holder, turn);
             table.finish(change, &[], ms(turn));
         }
         assert_eq!(table.is_contended(X, ms(5)), is_contended, "{locking_turns} turns with locks, alone: {is_alone}");

@@ -6,11 +6,11 @@ use std::time::Duration;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::AdminRequest;
-use cairn_proto::protocol::metadata::{Mutation, OpenMode, Query};
+use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 use cairn_proto::typed;
 use tokio::time::sleep;
 
-use super::support::{Cluster, Mount, quick, write};
+use super::support::{Cluster, Mount, quick, stamped, write};
 
 /// A client that holds the exclusive lease on a file, and a reader with another certificate.
 struct Scene {
@@ -43,8 +43,7 @@ impl Scene {
         let request = AdminRequest::Grant { certificate, folder, read_only: true, users: (0, u32::MAX) };
         let store = async {
             sleep(Duration::from_secs(seconds)).await;
-            if holder.try_query(Query::Attributes { inode: InodeId::ROOT }).await.is_ok() {
-                holder.mutate(write(*inode, b"kept")).await.unwrap();
+            if holder.client.metadata(stamped(holder.stamp(), write(*inode, b"kept"), &[*inode])).await.is_ok() {
                 holder.mutate(Mutation::GiveUpExclusive { inodes: vec![*inode] }).await.unwrap();
             }
         };

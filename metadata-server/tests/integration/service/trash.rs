@@ -96,7 +96,7 @@ async fn only_administrators_change_the_trash_and_the_audit_log_records_it() {
         assert!(matches!(refused, Err(ServiceError::Forbidden { .. })), "{refused:?}");
         admin.admin(AdminRequest::Trash(request)).await.unwrap();
     }
-    assert_eq!(summary(&member).await.entries, 1, "the status page of each server shows the trash");
+    assert_eq!(member.details().await.trash.unwrap().entries, 1, "the status page of each server shows the trash");
     assert_eq!(keys(&mount).await.unwrap(), found[1..]);
     assert_eq!(
         log.lines(3),

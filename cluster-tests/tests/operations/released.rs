@@ -18,7 +18,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, sync, wait_for};
 use cairn_cluster_tests::oracle::listing;
@@ -112,6 +112,7 @@ impl Release {
 /// Opens a stored cluster, compares its tree with the stored listing, and calls `inspect`. Then it changes files, and
 /// checks the result after a restart.
 fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl FnOnce(&DevCluster)) -> DevCluster {
+    let begun_s = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
     let cluster = DevCluster::of_archive(&release.file(&format!("{name}.tar.gz")), shape);
     let mount = cluster.mount(1);
     let list = || listing::lines(&mount).expect("the mount can be listed");
@@ -119,7 +120,9 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     same("as it was stored", &stored, &list(), |_| false);
     cluster.wait_healthy();
     assert_eq!(cluster.json(&["feature-level"])["feature_level"], NEWEST);
-    assert_eq!(cluster.json(&["session", "list"]).as_array().map(Vec::len), Some(1), "the stored sessions have ended");
+    let sessions = cluster.json(&["session", "list"]);
+    let is_new = |session: &Value| session["opened_s"].as_u64() >= Some(begun_s);
+    assert!(sessions.as_array().expect("a list").iter().all(is_new), "a stored session remains: {sessions}");
     let report = cluster.json(&["fsck"]);
     assert_eq!(report["sound"], true, "{report}");
     way_back::check_open(&cluster);
@@ -162,7 +165,6 @@ fn one_server_of_0_2_0_keeps_its_data_and_its_machines() {
     let cluster = open_and_change(&RELEASE_0_2_0, "one", Shape::of(1), |_| ());
     administration::check_snapshot(&cluster);
     administration::check_key_records(&cluster);
-    cluster.enable_joining();
     cluster.administer(&["token", "create", "--for", "mount"]);
     cluster.kill9("chunk1");
     names::check_fields(&cluster, "answers-degraded.json");

@@ -367,8 +367,7 @@ impl MetadataGroup {
             self.hand_over(None).await?;
             return Err(self.raft.not_leader());
         }
-        self.close_way_back().await?;
-        membership::remove(&self.raft, node).await
+        membership::remove(&self.raft, node, self.close_way_back()).await
     }
 
     /// Transfers the leadership to the server `to`. If `to` is `None`, the most up-to-date voter is chosen. Returns

@@ -69,8 +69,12 @@ pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), Se
     Ok(())
 }
 
-/// See [`super::MetadataGroup::remove_member`].
-pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<(), ServiceError> {
+/// See [`super::MetadataGroup::remove_member`]. `prepare` runs only if the removal is allowed.
+pub(super) async fn remove(
+    raft: &RaftHandle,
+    node: MetadataNodeId,
+    prepare: impl Future<Output = Result<(), ServiceError>>,
+) -> Result<(), ServiceError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     check_leads(raft)?;
     let group = status::of(raft, 0);
@@ -82,6 +86,7 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
             member.member.name
         )));
     }
+    prepare.await?;
     if member.role == MemberRole::Voter {
         let change = raft.raft().change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([node.0])), false);
         finish(raft, deadline, "removing the server's vote", change).await?;

@@ -94,6 +94,7 @@ fn missing_entries(view: &dyn ReadView, list: &AccessList) -> Result<AccessList,
 mod tests {
     use cairn_meta_namespace::command::Action;
     use cairn_net::identity::write_access_list;
+    use cairn_net::transport::fake::FakeTransport;
     use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::Role;
     use cairn_proto::protocol::access::Grant;
@@ -103,9 +104,10 @@ mod tests {
     use super::*;
     use crate::recovery::recover_alone;
     use crate::test_directory::{CLUSTER, append, member, of_earlier_release, open};
+    use crate::{GroupOptions, GroupTimings, MetadataGroup};
 
     /// Recovers a server whose log has three grants and whose list has this number of changes. Returns the access list
-    /// of the state at the end of the log, and whether the log was purged.
+    /// with which it then leads, and whether the log was purged.
     async fn recovered(changes: u64, entries: Vec<AccessEntry>) -> (AccessList, bool) {
         let data = of_earlier_release(1, 3).await;
         let grant = |name: &str| Action::Grant { certificate: name.into(), grant: Some(Grant::ALL) };
@@ -113,11 +115,23 @@ mod tests {
         let list = AccessList::new(changes, RecordPolicy::Required, entries);
         write_access_list(&list, CLUSTER, &data.path().join(ACCESS_FILE)).unwrap();
         recover_alone(data.path(), member(1)).await.unwrap();
-        let (store, mut log) = open(data.path(), 1);
-        let store = Arc::new(store);
-        apply_log(&store, &log).await.unwrap();
-        let is_purged = log.get_log_state().await.unwrap().last_purged_log_id.is_some();
-        (access_list::list(&*store.engine().view()).unwrap(), is_purged)
+        let is_purged = open(data.path(), 1).1.get_log_state().await.unwrap().last_purged_log_id.is_some();
+        let options = GroupOptions {
+            data: data.path().to_owned(),
+            cluster: CLUSTER,
+            member: member(1),
+            initial_members: Vec::new(),
+            servers: Vec::new(),
+            transport: FakeTransport::unreachable(),
+            clock: Arc::new(SystemClock),
+            logic: Arc::new(cairn_meta_namespace::apply),
+            timings: GroupTimings::default(),
+        };
+        let group = MetadataGroup::start(options).await.unwrap();
+        group.leadership().wait_for(Option::is_some).await.unwrap();
+        let list = access_list::list(&*group.view()).unwrap();
+        group.shutdown().await;
+        (list, is_purged)
     }
 
     #[tokio::test]
@@ -141,6 +155,7 @@ mod tests {
             ["kept", "narrowed", "moved"].map(|name| list.grant_of(name)),
             [Some(Grant::ALL), Some(narrow), None]
         );
-        assert_eq!(list.version().changes, changes + 3, "the unchanged grant keeps its sessions");
+        // The revocation, two grants and the policy count as changes.
+        assert_eq!(list.version().changes, changes + 4, "the unchanged grant keeps its sessions");
     }
 }

@@ -243,7 +243,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_change_in_one_log_stops_the_members_that_are_behind() {
         let (routes, all) = (Arc::default(), [upgraded(1).await, upgraded(2).await, upgraded(3).await]);
-        append(all[0].path(), 1, [Action::AllocateMetadataNode]).await;
+        append(all[0].path(), 1, [Action::CondemnBlocks { blocks: Vec::new() }]).await;
         let results = join_all((1..).zip(&all).map(|(node, data)| roll_back(&routes, data, node))).await;
         for (result, reason) in results.into_iter().zip(["has changed since the upgrade", "meta1", "meta1"]) {
             assert!(result.unwrap_err().to_string().contains(reason), "{reason}");

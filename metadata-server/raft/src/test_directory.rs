@@ -37,7 +37,7 @@ pub(crate) async fn append(data: &Path, node: u16, actions: impl IntoIterator<It
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     let next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
     for (index, action) in (next..).zip(actions) {
-        let command = Command { time: Timestamp::default(), request: RequestId(1), action };
+        let command = Command { time: Timestamp::default(), request: RequestId::NONE, action };
         let id = LogId::new(LeaderId::new(1, 1).to_committed(), index);
         log.blocking_append([Entry::new_normal(id, CommandBatch::new(vec![command]).unwrap())]).await.unwrap();
     }

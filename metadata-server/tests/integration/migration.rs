@@ -192,11 +192,11 @@ async fn a_new_leader_continues_after_any_step_and_the_old_one_catches_up() {
         if group.cut.lock().is_some() {
             return assert!(commands > 7, "the migration has only {commands} commands");
         }
-        sleep(20 * SECOND).await;
+        sleep(6 * SECOND).await;
         assert_ne!(group.leader().status().member, first);
         group.open_session(&group.leader().status().member).await.expect("a majority suffices");
         group.routes.connect(first.address, services[usize::from(first.address.port()) - 1].clone());
-        sleep(5 * SECOND).await;
+        sleep(3 * SECOND).await;
         group.assert_migrated();
         let sessions = cluster::sessions(&*group.leader().view()).unwrap();
         assert_eq!(Vec::from_iter(sessions.into_iter().map(|session| session.client)), ["new"]);
@@ -279,6 +279,10 @@ async fn a_requested_change_or_a_change_of_members_removes_the_checkpoints() {
         let leader = group.leader();
         if changes_members {
             let follower = group.members.iter().find(|member| **member != leader.status().member).unwrap();
+            leader.remove_member(follower.node).await.expect_err("the other two could not bear a failure");
+            group.assert_checkpoints(true).await;
+            group.routes.disconnect(follower.address);
+            sleep(10 * SECOND).await;
             leader.remove_member(follower.node).await.unwrap();
             assert_eq!(way_back::until(&*leader.view()).unwrap(), None);
         } else {

@@ -7,9 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, sync, wait_for, wait_until, write_config};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, cairnctl, said, sync, wait_for, wait_until, write_config};
 use cairn_cluster_tests::oracle::listing;
-use cairn_net::identity::Validity;
+use cairn_net::identity::{ClusterAuthority, Validity};
 use cairn_net::transport::request;
 use cairn_proto::charge::VOLUME_XATTR;
 use cairn_proto::ids::RequestId;
@@ -54,9 +54,27 @@ pub(super) fn check_replayed_log(cluster: &DevCluster) {
 
 /// Release 0.2.0 recorded no keys, so the cluster admits its machines at their first use until the administrator ends that.
 pub(super) fn check_key_records(cluster: &DevCluster) {
+    cluster.enable_joining();
+    let pki = cluster.data().join("pki");
+    let joining = ClusterAuthority::load(&pki.join("joining.pem"), &pki.join("joining.key")).expect("the joining CA");
+    let [present, absent] = ["present", "absent"].map(|name| {
+        let [certificate, key, path] =
+            ["pem", "key", "toml"].map(|end| cluster.outside().join(format!("{name}.{end}")));
+        let issued = joining.issue_for(Role::Admin, name, Validity::MEMBER).expect("certificate");
+        issued.write(&certificate, &key).expect("write");
+        let mut config = cluster.settings("admin");
+        (config.name, config.identity.certificate, config.identity.key) = (name.to_owned(), certificate, key);
+        write_config(&path, &config);
+        path
+    });
+    let is_admitted = |config: &Path| said(cairnctl(&["token", "list", "--config"]).arg(config)).0 == 0;
     assert_eq!(cluster.json(&["status"])["access"]["admits_first_use"], true);
+    assert!(is_admitted(&present));
     cluster.administer(&["certificate", "require-records"]);
     assert_eq!(cluster.json(&["status"])["access"]["admits_first_use"], false);
+    assert_eq!([&present, &absent].map(|config| is_admitted(config)), [true, false]);
+    cluster.administer(&["certificate", "admit", &absent.with_extension("pem").to_string_lossy()]);
+    assert!(is_admitted(&absent));
 }
 
 /// `/t/kinds` has two replicas, and all of them are on the disks.

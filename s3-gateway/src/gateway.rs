@@ -159,11 +159,11 @@ impl Gateway {
             return self.dispatch(Call { head, target, query, signer }, body, routed).await;
         }
         routed.0.get_or_init(|| "PostObject");
-        let Form { signer, target, headers, file, success } =
+        let Form { signer, target, headers, success } =
             Form::read(&head, &target, &query, body, catalog, self.settings.is_tls).await?;
         (head.method, head.headers) = (Method::PUT, headers);
         let put = Call { head, target, query: Parameters::default(), signer: Some(signer) };
-        Ok(success.respond(self.dispatch(put, &file, routed).await?))
+        Ok(success.respond(self.dispatch(put, body, routed).await?))
     }
 
     /// Lets `s3s` find and call the operation.

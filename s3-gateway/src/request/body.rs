@@ -11,24 +11,31 @@ use std::time::Duration;
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt};
-use http_body_util::StreamBody;
+use futures::StreamExt;
 use hyper::HeaderMap;
 use hyper::body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 use s3s::{Body, S3Error, StdError, s3_error};
 
-use super::chunks::Chunks;
 use crate::failure::{Result, wrong_hash};
 
 /// How much of an unused body is read, and for how long, before the connection is closed instead.
 const DISCARDED_BYTES: usize = 64 << 20;
 const DISCARD_TIME: Duration = Duration::from_secs(10);
 
+/// Extracts the data from a body that has a framing.
+pub(super) trait Decoder: Send + 'static {
+    /// Takes the next bytes of the body, and appends the data that they complete.
+    fn feed(&mut self, input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()>;
+
+    /// Checks that the body may end here, and returns its trailers.
+    fn finish(&mut self) -> Result<HeaderMap>;
+}
+
 #[derive(Default)]
 struct State {
     source: Body,
-    decoder: Option<Chunks>,
+    decoder: Option<Box<dyn Decoder>>,
     /// The data that has passed `decoder`.
     ready: VecDeque<Bytes>,
     /// The hash of the data so far, and the signed value that it must reach.
@@ -51,13 +58,10 @@ impl WatchedBody {
         Self(Arc::new(Mutex::new(State { source, has_ended, ..State::default() })))
     }
 
-    /// Creates a body that fails with the error of the stream.
-    pub(super) fn of_stream(pieces: impl Stream<Item = Result<Bytes>> + Send + 'static) -> Self {
-        Self::new(Body::http_body_unsync(StreamBody::new(pieces.map_ok(Frame::data).map_err(S3Error::from))))
-    }
-
-    pub(super) fn decode_with(&self, decoder: Chunks) {
-        self.0.lock().decoder = Some(decoder);
+    /// Passes the rest of the body through a decoder, which may already hold some of it.
+    pub(super) fn decode_with(&self, decoder: impl Decoder) -> Result<()> {
+        let state = &mut *self.0.lock();
+        state.decoder.insert(Box::new(decoder)).feed(Bytes::new(), &mut state.ready)
     }
 
     pub(super) fn require_sha256(&self, signed: [u8; 32]) {
@@ -104,12 +108,8 @@ impl WatchedBody {
     }
 }
 
-fn interrupted(error: StdError) -> S3Error {
-    let error = match error.downcast::<S3Error>() {
-        Ok(refusal) => return *refusal,
-        Err(error) => error,
-    };
-    let mut causes = std::iter::successors(Some(&*error as &(dyn Error + 'static)), |cause| (*cause).source());
+fn interrupted(error: &StdError) -> S3Error {
+    let mut causes = std::iter::successors(Some(&**error as &(dyn Error + 'static)), |cause| (*cause).source());
     if causes
         .any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut))
     {
@@ -145,7 +145,7 @@ impl State {
 
     /// Processes what the connection has delivered. `None` is the end of the body.
     fn take(&mut self, piece: Option<Result<Bytes, StdError>>) -> Result<()> {
-        match (piece.transpose().map_err(interrupted)?, &mut self.decoder) {
+        match (piece.transpose().map_err(|error| interrupted(&error))?, &mut self.decoder) {
             (Some(piece), Some(decoder)) => decoder.feed(piece, &mut self.ready)?,
             (Some(piece), None) => self.ready.push_back(piece),
             (None, decoder) => {

@@ -8,6 +8,7 @@ use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use s3s_sigv4::{create_chunk_string_to_sign, create_trailer_string_to_sign};
 
+use super::body::Decoder;
 use super::signing::{SERVICE, Version4};
 use crate::failure::{Result, refuse, wrong_hash};
 use crate::limits::SIGNED_CHUNK_BYTES;
@@ -68,9 +69,10 @@ impl Chunks {
         output.extend((!self.held.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.held))));
         Ok(())
     }
+}
 
-    /// Takes the next bytes of the body, and appends the data that they complete.
-    pub(super) fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
+impl Decoder for Chunks {
+    fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
         let is_signed = self.chain.is_some();
         while !input.is_empty() {
             match &mut self.state {
@@ -122,8 +124,7 @@ impl Chunks {
         Ok(())
     }
 
-    /// Checks that the body may end here, and returns its trailers.
-    pub(super) fn finish(&mut self) -> Result<HeaderMap> {
+    fn finish(&mut self) -> Result<HeaderMap> {
         let State::Trailers(bytes) = &self.state else {
             refuse!(IncompleteBody, "The body ends before its last chunk. Send the request again.");
         };

@@ -353,6 +353,5 @@ fn watch_payload(headers: &mut HeaderMap, body: &WatchedBody, chain: Option<Chai
         refuse!(MissingContentLength, "A body in chunks needs its length. Send x-amz-decoded-content-length.");
     };
     headers.insert(CONTENT_LENGTH, length);
-    body.decode_with(Chunks::new(chain, has_trailer));
-    Ok(())
+    body.decode_with(Chunks::new(chain, has_trailer))
 }

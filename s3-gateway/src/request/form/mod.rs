@@ -7,6 +7,7 @@ mod success;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use cairn_runtime::boxed;
@@ -18,9 +19,9 @@ use s3s::xml::{Deserialize, Deserializer};
 use s3s_sigv4::{AmzDate, CredentialV4};
 
 use self::policy::Policy;
-use self::reader::Fields;
+use self::reader::{Fields, FormReader};
 use self::success::Success;
-use super::body::WatchedBody;
+use super::body::{Decoder, WatchedBody};
 use super::host::Target;
 use super::location::Location;
 use super::signature::{Parameters, Signer, text};
@@ -34,12 +35,11 @@ use crate::store::metadata::{CONTENT_HEADERS, encode_tags};
 
 const FILENAME: &str = "${filename}";
 
-/// The PutObject for which a form stands.
+/// The PutObject for which a form stands. The body of the request then yields only the file.
 pub(crate) struct Form {
     pub(crate) signer: Signer,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
-    pub(crate) file: WatchedBody,
     pub(crate) success: Success,
 }
 
@@ -63,19 +63,28 @@ impl Form {
         is_tls: bool,
     ) -> Result<Self> {
         POST_OBJECT.check(&head.headers, query)?;
-        let (mut fields, filename, file) = reader::read(text(&head.headers, "content-type"), body.clone()).await?;
+        let mut reader = FormReader::new(text(&head.headers, "content-type"))?;
+        while reader.filename.is_none() {
+            let Some(piece) = body.next_piece().await? else {
+                reader.finish()?;
+                refuse!(IncorrectNumberOfFilesInPostRequest, "The form has no file. Send it in the field `file`.");
+            };
+            reader.feed(piece, &mut VecDeque::new())?;
+        }
+        let mut fields = std::mem::take(&mut reader.fields);
         let (signer, policy) = verify(&fields, catalog).await?;
         let bucket = target.bucket.clone().unwrap_or_default();
-        complete(&mut fields, &bucket, &filename)?;
+        complete(&mut fields, &bucket, reader.filename.as_deref().unwrap_or_default())?;
         policy.check(&fields, SystemTime::now().into())?;
+        reader.sizes = policy.sizes;
         let length: u64 = text(&head.headers, "content-length").parse().unwrap_or(0);
-        reader::check_size(length.saturating_sub(FORM_BYTES as u64), *policy.sizes.end())?;
-        let file = file.into_body(policy.sizes);
+        reader.check_size(length.saturating_sub(FORM_BYTES as u64))?;
+        body.decode_with(reader)?;
 
         let key = encode_path(&fields["key"]);
         let Location(url) = Location::of(head, is_tls);
         let success = Success::new(&fields, format!("{}/{key}", url.trim_end_matches('/')));
-        Ok(Self { signer, target: Target::at(format!("/{bucket}/{key}")), headers: headers(fields)?, file, success })
+        Ok(Self { signer, target: Target::at(format!("/{bucket}/{key}")), headers: headers(fields)?, success })
     }
 }
 

@@ -1,173 +1,211 @@
 //! Reads a body of the type `multipart/form-data` as it arrives. It keeps the fields before the file, passes the file
-//! on, and skips the fields after it.
+//! on, and skips the fields after it. `s3s-multipart` refuses forms that Amazon S3 accepts, such as those with the
+//! boundary `*****`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
-use futures::channel::mpsc::{Sender, channel};
-use futures::future::ready;
-use futures::stream::{self, BoxStream};
-use futures::{SinkExt, StreamExt, TryStreamExt};
+use bytes::{Buf, Bytes, BytesMut};
+use hyper::HeaderMap;
+use memchr::memmem::{self, Finder};
 use percent_encoding::percent_decode_str;
-use s3s::{S3Error, s3_error};
-use s3s_multipart::{Boundary, Error, Multipart, Part, parse_content_disposition};
 
-use crate::failure::{Failure, Result, refuse};
-use crate::limits::FORM_BYTES;
-use crate::request::body::WatchedBody;
+use crate::failure::{Result, refuse};
+use crate::limits::{BODY_BYTES, FORM_BYTES};
+use crate::request::body::Decoder;
 
 /// The fields of a form. The names are in lower case.
 pub(super) type Fields = BTreeMap<String, String>;
-type Source = BoxStream<'static, Result<Bytes, Error>>;
 
-enum Item {
-    /// A file begins. These are the fields before it, and its name without its directories.
-    File(Fields, String),
-    Data(Bytes),
+enum State {
+    /// After a boundary, where the headers of a part or the end of the form follow.
+    Head,
+    Field(String, Vec<u8>),
+    File,
+    /// Before the first boundary, or in a field after the file.
+    Skipped,
+    End,
 }
 
-/// The file of a form.
-pub(super) struct File(BoxStream<'static, Result<Item>>);
-
-/// Reads a form up to its file. Returns the fields, the name of the file, and the file.
-pub(super) async fn read(content_type: &str, body: WatchedBody) -> Result<(Fields, String, File)> {
-    let Ok(boundary) = Boundary::new(parameter(content_type, "boundary").unwrap_or_default().as_bytes()) else {
-        refuse!(MalformedPOSTRequest, "The Content-Type of the form has no valid boundary. Use 1 to 70 letters.");
-    };
-    // A part borrows its parser, so the parser is a future that hands over one item at a time.
-    let ((sender, items), size) = (channel(0), Arc::new(AtomicU64::new(0)));
-    let form = Multipart::new(source(body, size.clone()), &boundary, FORM_BYTES);
-    let failure = stream::once(parse(form, size, sender)).filter_map(|outcome| ready(outcome.err().map(Err)));
-    let mut items = stream::select(items.map(Ok), failure).boxed();
-    match items.try_next().await? {
-        Some(Item::File(fields, name)) => Ok((fields, name, File(items))),
-        _ => refuse!(IncorrectNumberOfFilesInPostRequest, "The form has no file. Send it in the field `file`."),
-    }
+pub(super) struct FormReader {
+    /// Finds the line break and the boundary that end a part.
+    delimiter: Box<Finder<'static>>,
+    buffer: BytesMut,
+    state: State,
+    /// How many more bytes the form may have outside its file.
+    room: usize,
+    size: u64,
+    /// The sizes that the file may have.
+    pub(super) sizes: RangeInclusive<u64>,
+    pub(super) fields: Fields,
+    /// The name of the file without its directories. It is set when the file begins, and [`Decoder::feed`] then returns
+    /// before it has passed any data on.
+    pub(super) filename: Option<String>,
 }
 
-impl File {
-    /// Returns the data as a body, which ends only if the whole form is valid and the file has one of these sizes.
-    pub(super) fn into_body(self, sizes: RangeInclusive<u64>) -> WatchedBody {
-        let (mut size, least, most) = (0, *sizes.start(), *sizes.end());
-        WatchedBody::of_stream(self.0.map(Some).chain(stream::iter([None])).map(move |item| match item.transpose()? {
-            Some(Item::Data(data)) => {
-                size += data.len() as u64;
-                check_size(size, most).map(|()| data)
-            }
-            Some(Item::File(..)) => {
-                refuse!(IncorrectNumberOfFilesInPostRequest, "The form has several files. Send one.")
-            }
-            None if size < least => {
-                refuse!(EntityTooSmall, "The form requires at least {least} bytes. Send a larger file.")
-            }
-            None => Ok(Bytes::new()),
-        }))
-    }
-}
-
-/// Fails if the file is known to have at least this size, and may not be so large.
-pub(super) fn check_size(size: u64, most: u64) -> Result<()> {
-    if size > most {
-        refuse!(EntityTooLarge, "The form allows at most {most} bytes. Send a smaller file.");
-    }
-    Ok(())
-}
-
-/// Passes the body on while it has at most [`FORM_BYTES`] besides the `size` of its file. Adds the line break after
-/// the last boundary, which is optional in RFC 2046 but not for the parser.
-fn source(body: WatchedBody, size: Arc<AtomicU64>) -> Source {
-    let pieces = stream::try_unfold((body, size, 0_u64, b'\n'), |(body, size, read, last)| async move {
-        if read.saturating_sub(size.load(Relaxed)) > FORM_BYTES as u64 {
-            return Err(too_long());
-        }
-        let (read, piece) = match body.next_piece().await? {
-            Some(piece) => (read + piece.len() as u64, piece),
-            None if last == b'\n' => return Ok(None),
-            None => (read, Bytes::from("\r\n")),
+impl FormReader {
+    pub(super) fn new(content_type: &str) -> Result<Self> {
+        let Some(boundary) = parameters(content_type).remove("boundary").filter(|boundary| !boundary.is_empty()) else {
+            refuse!(MalformedPOSTRequest, "The Content-Type of the form has no boundary. Let the client set the type.");
         };
-        let last = piece.last().copied().unwrap_or(last);
-        Ok(Some((piece, (body, size, read, last))))
-    });
-    pieces.map_err(|failure: Failure| Error::stream_read_failed(S3Error::from(failure))).boxed()
-}
+        Ok(Self {
+            delimiter: Box::new(Finder::new(&format!("\r\n--{boundary}")).into_owned()),
+            // The first boundary needs no line break before it.
+            buffer: BytesMut::from("\r\n"),
+            state: State::Skipped,
+            room: FORM_BYTES + 2,
+            size: 0,
+            sizes: 0..=BODY_BYTES,
+            fields: Fields::new(),
+            filename: None,
+        })
+    }
 
-async fn parse(mut form: Multipart<Source>, size: Arc<AtomicU64>, mut items: Sender<Item>) -> Result<()> {
-    let (mut fields, mut room, mut has_file) = (Fields::new(), FORM_BYTES, false);
-    while let Some(mut part) = form.next_part().await.map_err(malformed)? {
-        let (name, filename) = names(&mut part).await?;
-        if name == "file" {
-            has_file = true;
-            items.send(Item::File(std::mem::take(&mut fields), filename)).await.map_err(S3Error::internal_error)?;
-            while let Some(data) = part.next_data().await.map_err(malformed)? {
-                size.fetch_add(data.len() as u64, Relaxed);
-                items.send(Item::Data(data)).await.map_err(S3Error::internal_error)?;
+    fn room_after(&self, bytes: usize) -> Result<usize> {
+        match self.room.checked_sub(bytes) {
+            Some(room) => Ok(room),
+            None => refuse!(
+                MaxPostPreDataLengthExceededError,
+                "The form has more than {FORM_BYTES} bytes besides its file. Send the data in the field `file`."
+            ),
+        }
+    }
+
+    /// Fails if the file is known to have at least this size, and may not be so large.
+    pub(super) fn check_size(&self, size: u64) -> Result<()> {
+        if size > *self.sizes.end() {
+            refuse!(EntityTooLarge, "The form allows at most {} bytes. Send a smaller file.", self.sizes.end());
+        }
+        Ok(())
+    }
+
+    /// Reads the headers of a part. Returns whether the reader may go on.
+    fn read_head(&mut self) -> Result<bool> {
+        if self.buffer.starts_with(b"--") {
+            self.room = self.room_after(2)?;
+            self.buffer.advance(2);
+            self.state = State::End;
+            return Ok(true);
+        }
+        let Some(end) = memmem::find(&self.buffer, b"\r\n\r\n") else {
+            return self.room_after(self.buffer.len()).map(|_| false);
+        };
+        self.room = self.room_after(end + 4)?;
+        let Some((name, filename)) = names(&self.buffer.split_to(end + 4)) else {
+            refuse!(MalformedPOSTRequest, "A part of the form has no name in UTF-8. Correct its Content-Disposition.");
+        };
+        self.state = match (name == "file", self.filename.is_some()) {
+            (true, true) => refuse!(IncorrectNumberOfFilesInPostRequest, "The form has several files. Send one."),
+            (true, false) => {
+                self.filename = Some(filename);
+                State::File
             }
-        } else if !has_file {
-            let mut value = Vec::new();
-            while let Some(data) = part.next_data().await.map_err(malformed)? {
+            (false, true) => State::Skipped,
+            (false, false) => State::Field(name, Vec::new()),
+        };
+        Ok(!matches!(self.state, State::File))
+    }
+
+    /// Reads the content of a part, except for bytes that may begin a delimiter. Returns whether the part has ended.
+    fn read_content(&mut self, output: &mut VecDeque<Bytes>) -> Result<bool> {
+        let (end, delimiter) = (self.delimiter.find(&self.buffer), self.delimiter.needle().len());
+        let data = self.buffer.split_to(end.unwrap_or(self.buffer.len().saturating_sub(delimiter - 1)));
+        if matches!(self.state, State::File) {
+            self.size += data.len() as u64;
+            self.check_size(self.size)?;
+            output.extend((!data.is_empty()).then(|| data.freeze()));
+        } else {
+            self.room = self.room_after(data.len())?;
+            if let State::Field(_, value) = &mut self.state {
                 value.extend_from_slice(&data);
             }
-            // One piece of the body can be much longer than the limit.
-            room = room.checked_sub(name.len() + value.len()).ok_or_else(too_long)?;
+        }
+        if end.is_none() {
+            return Ok(false);
+        }
+        self.room = self.room_after(delimiter)?;
+        self.buffer.advance(delimiter);
+        if let State::Field(name, value) = std::mem::replace(&mut self.state, State::Head) {
             let Ok(value) = String::from_utf8(value) else {
                 refuse!(InvalidArgument, "The field {name} is not UTF-8. Set the form's accept-charset to UTF-8.");
             };
-            if fields.insert(name.clone(), value).is_some() && !name.starts_with("x-ignore-") {
+            if self.fields.insert(name.clone(), value).is_some() && !name.starts_with("x-ignore-") {
                 refuse!(InvalidArgument, "The form has the field {name} twice. Send it once.");
             }
         }
+        Ok(true)
     }
-    Ok(())
+
+    /// Accepts only white space after the last boundary. Anything else may be the rest of a file that contains the
+    /// boundary.
+    fn read_end(&mut self) -> Result<bool> {
+        self.room = self.room_after(self.buffer.len())?;
+        if !self.buffer.split().trim_ascii().is_empty() {
+            refuse!(MalformedPOSTRequest, "Data follows the last boundary. Use a boundary that the file lacks.");
+        }
+        Ok(false)
+    }
 }
 
-/// Returns the name of a part and the name of its file.
-async fn names(part: &mut Part<'_, Source>) -> Result<(String, String)> {
-    while let Some(header) = part.next_header().await.map_err(malformed)? {
-        if header.name.eq_ignore_ascii_case("content-disposition")
-            && let Some(names) = names_in(header.value)
-        {
-            return Ok(names);
+impl Decoder for FormReader {
+    fn feed(&mut self, input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
+        self.buffer.extend_from_slice(&input);
+        loop {
+            let goes_on = match self.state {
+                State::Head => self.read_head()?,
+                State::End => self.read_end()?,
+                _ => self.read_content(output)?,
+            };
+            if !goes_on {
+                return Ok(());
+            }
         }
     }
-    refuse!(MalformedPOSTRequest, "A part of the form has no name in UTF-8. Correct its Content-Disposition.")
+
+    fn finish(&mut self) -> Result<HeaderMap> {
+        if !matches!(self.state, State::End) {
+            refuse!(MalformedPOSTRequest, "The form ends before its last boundary. Send it again.");
+        }
+        if self.size < *self.sizes.start() {
+            refuse!(EntityTooSmall, "The form requires at least {} bytes. Send a larger file.", self.sizes.start());
+        }
+        Ok(HeaderMap::new())
+    }
 }
 
-fn names_in(header: &[u8]) -> Option<(String, String)> {
-    // Browsers do not escape backslashes, so a backslash escapes only a quotation mark.
-    let text = |value: &[u8]| Some(str::from_utf8(value).ok()?.replace("\\\"", "\""));
-    let found = parse_content_disposition(header)?;
-    let encoded = parameter(str::from_utf8(header).ok()?, "filename*").and_then(|value| value.splitn(3, '\'').nth(2));
+/// Returns the name of a part and the name of its file, given the rest of the boundary's line and the part's headers.
+fn names(head: &[u8]) -> Option<(String, String)> {
+    let mut lines = str::from_utf8(head).ok()?.split("\r\n");
+    lines.next().filter(|padding| padding.trim().is_empty())?;
+    let mut headers = lines.filter_map(|line| line.split_once(':'));
+    let mut found = parameters(headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?.1);
+    let encoded = found.get("filename*").and_then(|value| value.splitn(3, '\'').nth(2));
     let decoded = encoded.and_then(|value| Some(percent_decode_str(value).decode_utf8().ok()?.into_owned()));
-    let path = decoded.or_else(|| text(found.file_name?)).unwrap_or_default();
-    Some((text(found.name?)?.to_ascii_lowercase(), path.rsplit(['/', '\\']).next()?.to_owned()))
+    let path = decoded.or_else(|| found.remove("filename")).unwrap_or_default();
+    Some((found.get("name")?.to_ascii_lowercase(), path.rsplit(['/', '\\']).next()?.to_owned()))
 }
 
-/// Returns a parameter of a header, provided that its value cannot contain a semicolon.
-fn parameter<'a>(header: &'a str, name: &str) -> Option<&'a str> {
-    let mut all = header.split(';').filter_map(|parameter| parameter.split_once('='));
-    all.find(|(one, _)| one.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().trim_matches('"'))
-}
-
-fn too_long() -> Failure {
-    Failure::from(s3_error!(
-        MaxPostPreDataLengthExceededError,
-        "The form has more than {FORM_BYTES} bytes besides its file. Send the data in the field `file`."
-    ))
-}
-
-fn malformed(error: Error) -> Failure {
-    match error {
-        Error::StreamReadFailed(cause) => {
-            cause.downcast::<S3Error>().map_or_else(|other| s3_error!(IncompleteBody, "{other}"), |own| *own).into()
-        }
-        Error::HeaderSizeExceeded { .. } => too_long(),
-        error => Failure::from(s3_error!(
-            MalformedPOSTRequest,
-            "The form is malformed ({error}). Send all of it, with a boundary that the file lacks."
-        )),
+/// Returns the parameters of a header such as `form-data; name="a"; filename="b;c"`. Browsers do not escape
+/// backslashes, so a backslash escapes only a quotation mark.
+fn parameters(header: &str) -> Fields {
+    let (mut found, mut rest) = (Fields::new(), header);
+    while let Some((name, after)) = rest.split_once(';').and_then(|(_, parameter)| parameter.split_once('=')) {
+        let value;
+        (value, rest) = match after.trim_start().strip_prefix('"') {
+            Some(quoted) => {
+                let is_last = |at: &usize| match quoted[at + 1..].trim_start().chars().next() {
+                    Some(next) => next == ';' && !quoted[..*at].ends_with('\\'),
+                    None => true,
+                };
+                let Some(end) = quoted.match_indices('"').map(|(at, _)| at).find(is_last) else { break };
+                (quoted[..end].replace("\\\"", "\""), &quoted[end + 1..])
+            }
+            None => {
+                let (value, rest) = after.split_at(after.find(';').unwrap_or(after.len()));
+                (value.trim().to_owned(), rest)
+            }
+        };
+        found.insert(name.trim().to_ascii_lowercase(), value);
     }
+    found
 }

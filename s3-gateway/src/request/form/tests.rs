@@ -1,9 +1,9 @@
 //! Seeded tests of the parsers of forms and policies.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use data_encoding::BASE64;
-use futures::executor::block_on;
-use futures::stream;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -11,13 +11,13 @@ use s3s::S3ErrorCode;
 use time::OffsetDateTime;
 
 use super::policy::Policy;
-use super::reader::{self, Fields, check_size};
+use super::reader::{Fields, FormReader};
 use crate::failure::Result;
 use crate::limits::{BODY_BYTES, FORM_BYTES};
-use crate::request::body::WatchedBody;
+use crate::request::body::Decoder;
 
 /// The fields, the name of the file, and its data.
-type Upload = (Fields, String, Vec<u8>);
+type Upload = (Fields, Option<String>, Vec<u8>);
 
 fn form(parts: &[(&str, &str)]) -> Vec<u8> {
     let part =
@@ -26,16 +26,18 @@ fn form(parts: &[(&str, &str)]) -> Vec<u8> {
 }
 
 fn read(body: &[u8], piece: usize) -> Result<Upload> {
-    let pieces: Vec<Result<Bytes>> = body.chunks(piece).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-    block_on(async {
-        let body = WatchedBody::of_stream(stream::iter(pieces));
-        let (fields, name, file) = reader::read("multipart/form-data; a=b; boundary=\"ab\"", body).await?;
-        let (file, mut data) = (file.into_body(0..=BODY_BYTES), Vec::new());
-        while let Some(piece) = file.next_piece().await? {
-            data.extend_from_slice(&piece);
-        }
-        Ok((fields, name, data))
-    })
+    read_as("multipart/form-data; a=b; boundary=\"ab\"", body, piece)
+}
+
+fn read_as(content_type: &str, body: &[u8], piece: usize) -> Result<Upload> {
+    let (mut reader, mut output) = (FormReader::new(content_type)?, VecDeque::new());
+    for piece in body.chunks(piece).chain([&[][..]; 2]) {
+        let had_file = reader.filename.is_some();
+        reader.feed(Bytes::copy_from_slice(piece), &mut output)?;
+        assert!(had_file || output.is_empty(), "data is passed on before the policy can be checked");
+    }
+    reader.finish()?;
+    Ok((reader.fields, reader.filename, Vec::from(output).concat()))
 }
 
 fn near_boundaries(random: &mut StdRng) -> String {
@@ -60,13 +62,21 @@ fn a_form_is_read_whole_or_refused_however_it_arrives() {
         let (value, data) = (near_boundaries(&mut random), near_boundaries(&mut random));
         let mut body = form(&[("name=\"KEY\"", &value), ("name=file; filename=\"f\"", &data), ("name=late", &value)]);
         let piece = random.random_range(1..40);
-        let expected = (Fields::from([("key".into(), value)]), "f".to_owned(), data.into_bytes());
+        let expected = (Fields::from([("key".into(), value)]), Some("f".into()), data.into_bytes());
         assert_eq!(read(&body, piece).unwrap(), expected, "round {round}");
         assert_eq!(read(body.trim_ascii_end(), piece).unwrap(), expected, "round {round}");
         assert!(read(&body[..random.random_range(0..body.len() - 2)], piece).is_err(), "round {round}");
         damage(&mut random, &mut body);
         assert_eq!(read(&body, piece).ok(), read(&body, usize::MAX).ok(), "round {round}");
     }
+}
+
+#[test]
+fn a_form_that_was_written_by_hand_may_have_any_boundary_and_end_with_blank_lines() {
+    let body = String::from_utf8(form(&[("name=file", "data")])).unwrap();
+    let with_stars = body.replace("--ab", "--*****");
+    assert_eq!(read_as("multipart/form-data;boundary=*****", with_stars.as_bytes(), 5).unwrap().2, b"data");
+    assert_eq!(read(format!("{body}\r\n\n").as_bytes(), 5).unwrap().2, b"data");
 }
 
 #[test]
@@ -89,7 +99,7 @@ fn the_names_of_files_are_read_as_clients_write_them() {
         ("size=1", ""),
     ] {
         let body = form(&[(&format!("name=\"file\"; {written}"), "")]);
-        assert_eq!(read(&body, 7).unwrap().1, name);
+        assert_eq!(read(&body, 7).unwrap().1.unwrap(), name);
     }
 }
 
@@ -110,7 +120,8 @@ fn only_the_file_may_be_large() {
             assert!(failure.has_code(&S3ErrorCode::MaxPostPreDataLengthExceededError));
         }
     }
-    assert!(check_size(BODY_BYTES, BODY_BYTES).is_ok() && check_size(BODY_BYTES + 1, BODY_BYTES).is_err());
+    let reader = FormReader::new("multipart/form-data; boundary=ab").unwrap();
+    assert!(reader.check_size(BODY_BYTES).is_ok() && reader.check_size(BODY_BYTES + 1).is_err());
     for endless in [format!("--ab\r\n{data}"), format!("--ab{}", " ".repeat(data.len())), data] {
         let failure = read(endless.as_bytes(), 1000).unwrap_err();
         assert!(failure.has_code(&S3ErrorCode::MaxPostPreDataLengthExceededError), "{failure}");

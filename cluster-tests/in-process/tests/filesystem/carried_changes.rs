@@ -124,6 +124,20 @@ async fn the_client_that_retains_a_lock_overtakes_a_waiter_only_if_its_changes_c
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_lease_keeps_the_lock_if_the_cluster_refuses_to_retain_a_file() {
+    let counter = Counter::start(true).await;
+    let (Scene { client, other, .. }, inode) = (&counter.scene, counter.locked.0);
+    client.cluster.refuses_retention.store(true, Ordering::SeqCst);
+    client.cluster.reserve_is_gone.store(true, Ordering::SeqCst);
+    counter.update(&UPDATE).await;
+    let mut opening = Box::pin(other.handles.open(caller(), inode, read_write()));
+    assert!(timeout(20 * SECOND, &mut opening).await.is_err(), "nothing keeps the lock");
+    client.cluster.reserve_is_gone.store(false, Ordering::SeqCst);
+    other.lock(REQUEST, opening.await.expect("open"), lock(inode, 8, 0)).await.expect("a free lock");
+    assert!(counter.stored() == UPDATE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_carries_the_changes_of_its_own_file_that_a_recall_could_not_store() {
     for (is_local, unlocks_first) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut counter = Counter::start(is_local).await;

@@ -97,6 +97,8 @@ pub struct MemoryCluster {
     pub get_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
     pub no_leases: AtomicBool,
+    /// `RetainFile` is refused, as between a narrowing of the grant and the end of its sessions.
+    pub refuses_retention: AtomicBool,
     /// The disk space that programs are shown as used.
     pub used_disk_bytes: AtomicU64,
     /// Blocks that were put.
@@ -151,6 +153,7 @@ impl MemoryCluster {
             put_ms: AtomicU32::new(0),
             get_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
+            refuses_retention: AtomicBool::new(false),
             used_disk_bytes: AtomicU64::new(0),
             puts: AtomicU32::new(0),
             gets: AtomicU64::new(0),

@@ -13,11 +13,11 @@ use cairn_proto::codec;
 use cairn_proto::extent::{ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::INLINE_MAX_BYTES;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
 use cairn_proto::protocol::write_reserve::ReserveShare;
+use cairn_proto::protocol::{FsError, ServiceError};
 use parking_lot::Mutex;
 
 use super::MemoryCluster;
@@ -83,6 +83,11 @@ impl Network {
         if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
             tokio::time::sleep(call.timeout).await;
             return Err(fake::no_answer(address));
+        }
+        let retains = matches!(message, MetadataRequest::Mutate { mutation: Mutation::RetainFile { .. }, .. });
+        if retains && cluster.refuses_retention.load(Ordering::SeqCst) {
+            let error = ServiceError::Forbidden { reason: "the grant is read-only".into() };
+            return Err(TransportError::Refused { address, error });
         }
         // A server finishes a request even if the client has stopped waiting.
         let served = cairn_runtime::task::spawn(async move {

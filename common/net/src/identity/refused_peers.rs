@@ -96,6 +96,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_peer_is_logged_again_only_after_too_many_others() {
+        for (others, is_logged_again) in [(MAX_NAMED - 1, false), (MAX_NAMED, true)] {
+            let refused = RefusedPeers::default();
+            note(&refused, 1, Some(Role::Mount));
+            for number in 0..others {
+                refused.note([127, 0, 0, 2].into(), Some((Role::Mount, number.to_string())), Protocol(6));
+            }
+            assert_eq!(note(&refused, 1, Some(Role::Mount)), is_logged_again, "{others}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn peers_without_a_certificate_are_never_logged_and_displace_nobody() {
         let refused = RefusedPeers::default();
         assert!((0..=u8::MAX).all(|host| note(&refused, host, Some(Role::Mount))));

@@ -30,8 +30,6 @@ pub enum WorkerState {
     Running,
     /// The last run failed, and the worker is waiting for its next run.
     Retrying,
-    /// The worker has completed its task, and does not run again under this leader.
-    Finished,
 }
 
 impl WorkerState {
@@ -41,7 +39,6 @@ impl WorkerState {
             Self::Waiting => "waiting",
             Self::Running => "running",
             Self::Retrying => "retrying",
-            Self::Finished => "finished",
         }
     }
 }

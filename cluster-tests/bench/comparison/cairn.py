@@ -13,6 +13,9 @@ from .system import output_of
 
 METADATA_PORT = 7001
 CHUNK_PORT = 7101
+# Today's defaults are spelled out, so that a baseline runs with the same settings.
+TRASH_KEEP_S = 86400
+MOUNT_FLAGS = ("--nosuid", "--nodev")
 
 
 @dataclass
@@ -46,7 +49,8 @@ class Cairn:
         first.namespace.run(cairnctl, "cluster", "init", "--dir", pki, *members)
         for host in site.servers:
             name, program = f"{host.name}-meta", self.programs / "cairn-meta"
-            config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{METADATA_PORT}")
+            listen = f"{host.address}:{METADATA_PORT}"
+            config = configure(site, name, data=site.directory / name, listen=listen, trash_keep_s=TRASH_KEEP_S)
             host.namespace.run(program, "format", config, "--members", pki / "members.toml")
             site.start(host, name, program, config)
         chunk_servers = [(host, port) for host in site.servers for port in self.chunk_ports()]
@@ -74,7 +78,11 @@ class Cairn:
         def is_placed() -> bool:
             return '"moving_partitions": 0,' in read_status()
 
+        def has_trash() -> bool:
+            return f'"keep_s": {TRASH_KEEP_S},' in read_status()
+
         site.wait_until("Cairn's servers", is_ready)
+        site.wait_until("the trash", has_trash)
         if self.code:
             site.wait_until(f"the class {self.code}", is_coded)
         site.wait_until("partitions for every chunk server", uses_all_servers)
@@ -83,11 +91,12 @@ class Cairn:
         environment = ("env", f"CAIRN_RECOVERY_DIR={site.directory}/recovery")
         for host in site.clients:
             first.namespace.run(cairnctl, "cluster", "issue", "--dir", pki, "--role=mount", "--name", host.name)
-            client = (*environment, self.programs / "cairn-mount", configure(site, host.name), *self.mount_flags)
+            flags = (configure(site, host.name), *MOUNT_FLAGS, *self.mount_flags)
+            client = (*environment, self.programs / "cairn-mount", *flags)
             site.mounts.append(site.mount(host, host.name, *client))
 
 
-def configure(site: Site, name: str, **settings: str | Path) -> str:
+def configure(site: Site, name: str, **settings: str | int | Path) -> str:
     """Writes the configuration file of a server or client, and returns the option that selects it."""
     pki = site.directory / "pki"
     values = {

@@ -205,9 +205,12 @@ fn the_values_of_the_first_chart_stay_valid() {
 
 #[test]
 fn a_rollback_runs_no_server() {
-    let (status, text) = with_values("servers: {rollBack: true}");
-    assert!(status == 0 && text.contains("command: [cairn-pod, roll-back]"), "{text}");
-    assert!(!text.contains("[cairn-pod, meta]") && text.contains("replicas: 0\n  serviceName: cairn-chunk"), "{text}");
+    for (value, rolls_back) in [("true", true), ("'true'", true), ("1", true), ("false", false), ("0", false)] {
+        let (status, text) = with_values(&format!("servers: {{rollBack: {value}}}"));
+        let parts = ["command: [cairn-pod, roll-back]", "replicas: 0\n  serviceName: cairn-chunk", "[cairn-pod, meta]"];
+        let found = parts.map(|part| text.contains(part));
+        assert_eq!((status, found), (0, [rolls_back, rolls_back, !rolls_back]), "{value}: {text}");
+    }
 }
 
 #[test]

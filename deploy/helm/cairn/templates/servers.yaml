@@ -1,5 +1,5 @@
 {{- if .Values.servers.enabled }}
-{{- $rollsBack := eq (toString .Values.servers.rollBack) "true" }}
+{{- $rollsBack := not (empty .Values.servers.rollBack) }}
 {{- range $role, $ports := dict "meta" (list 7001 9001) "chunk" (list 7101 9101) }}
 {{- $values := get $.Values.servers $role }}
 {{- $count := include "cairn.serverCount" (list $ $role) | int }}

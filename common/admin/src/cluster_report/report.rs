@@ -2,20 +2,16 @@
 //! cluster, from its processes. The JSON field names are a stable interface (`docs/configuration.md`): fields may be
 //! added but never renamed.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_proto::limits::MAX_BLOCK_BYTES;
-use cairn_proto::printable::Printable;
-use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
+use cairn_proto::protocol::admin::{ClusterStatus, LocalStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::maintenance::Maintenance;
 use cairn_proto::protocol::metadata_space::MetadataSpace;
 use cairn_proto::protocol::progress::MemberProgress;
 use cairn_proto::protocol::status_report::{Details, MissingPart};
 use cairn_proto::protocol::waiting_work::WorkKind;
-use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::protocol::write_reserve::ReserveStatus;
 use serde::Serialize;
@@ -24,10 +20,10 @@ use crate::cluster_report::account::AccountView;
 use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::cut_off::CutOffView;
-use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
-use crate::cluster_report::losses::{self, LossView, MappingView};
-use crate::cluster_report::may_fail::{self, MayFail, Voter};
+use crate::cluster_report::losses::{LossView, MappingView};
+use crate::cluster_report::may_fail::{MayFail, Voter};
+use crate::cluster_report::nodes::NodeReport;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::progress::ProgressView;
 use crate::cluster_report::quotas::QuotasView;
@@ -37,9 +33,8 @@ use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::snapshot_health::SnapshotHealthView;
 use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
-use crate::cluster_report::stops::{self, StoppedView};
+use crate::cluster_report::stops::StoppedView;
 use crate::cluster_report::stored_data::StoredDataView;
-use crate::cluster_report::text::{bytes, table};
 use crate::cluster_report::trash::{RiskView, TrashView};
 use crate::cluster_report::upgrade::{CheckpointView, RefusedPeerView};
 use crate::cluster_report::waiting_work::WaitingView;
@@ -173,76 +168,6 @@ pub struct ReserveView {
     pub full: bool,
     /// The number of clients that have encountered full disks.
     pub full_mounts: u32,
-}
-
-/// A server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct NodeReport {
-    /// The name of the server.
-    pub name: String,
-    /// "metadata" or "chunk".
-    pub role: &'static str,
-    /// "up", "down", "degraded", "learner", "stalled" or "starting".
-    pub state: &'static str,
-    /// The server's ID in the cluster.
-    pub node: Option<u64>,
-    /// The address that the server listens on.
-    pub address: SocketAddr,
-    /// The process ID, if the server is part of a local cluster.
-    pub pid: Option<u32>,
-    /// Whether this is a metadata server of a local cluster that the group does not list, as after a restore.
-    #[serde(skip)]
-    pub is_former_member: bool,
-    /// The number of Raft log entries by which a metadata server lags.
-    pub lag_entries: Option<u64>,
-    /// How long the oldest entries of a metadata server have waited.
-    #[serde(flatten)]
-    pub progress: ProgressView,
-    /// How far the server's clock is ahead of the leader's clock, in milliseconds.
-    pub clock_skew_ms: Option<i64>,
-    /// The server's software version, or null if it has not reported one.
-    pub program: Option<ProgramView>,
-    /// The free space in a metadata server's data directory, in bytes.
-    pub data_free_bytes: Option<u64>,
-    /// The size of the file system that contains the data directory, in bytes.
-    pub data_capacity_bytes: Option<u64>,
-    /// A metadata server's checkpoint.
-    pub checkpoint: Option<CheckpointView>,
-    /// Whether a metadata server has reported if it has a checkpoint.
-    pub checkpoint_known: bool,
-    /// A chunk server's failure domain.
-    pub failure_domain: Option<String>,
-    /// Time since a chunk server's last report.
-    pub silent_ms: Option<u64>,
-    /// The weight of a chunk server, in percent. Only this percentage of the server's capacity counts when data is
-    /// distributed among the servers.
-    pub weight_percent: Option<u32>,
-    /// The progress of the drain, if the chunk server is draining or drained.
-    pub drain: Option<DrainView>,
-    /// A chunk server's disks.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub disks: Vec<DiskView>,
-}
-
-/// A disk of a chunk server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DiskView {
-    /// The disk's ID in the cluster.
-    pub disk: u32,
-    /// The capacity of the disk, in bytes.
-    pub capacity_bytes: u64,
-    /// The free space, in bytes.
-    pub free_bytes: u64,
-    /// Whether the disk works but has too little free space for a block of the maximum size.
-    pub full: bool,
-    /// The number of blocks on the disk.
-    pub blocks: u64,
-    /// The number of damaged blocks that are not repaired yet.
-    pub damaged_blocks: u64,
-    /// A description of the failure, if the disk has failed.
-    pub failure: Option<String>,
-    /// The progress of the drain, if the disk is draining or drained.
-    pub drain: Option<DrainView>,
 }
 
 /// A mount of a local cluster.
@@ -467,179 +392,6 @@ impl Report {
         };
         self.nodes.iter().filter(votes).map(describe).collect()
     }
-
-    /// Formats only the servers, for `cairnctl node list`.
-    pub fn node_list(&self) -> String {
-        let mut out = String::new();
-        // Writing into a String does not fail.
-        let _ = self.write_nodes(&mut out);
-        out
-    }
-
-    /// Writes what an upgrade has left to do or to keep.
-    fn write_upgrade(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(progress) = &self.migration {
-            let waits = if self.followed.is_some() { "" } else { "; it waits for a leader" };
-            writeln!(f, "migration {}{waits}", Printable(progress))?;
-        }
-        if self.nodes.iter().any(|node| node.checkpoint.is_some()) {
-            writeln!(
-                f,
-                "rollback  the metadata of the earlier release is kept (docs/operations/upgrade.md, \"Roll back\")"
-            )?;
-            for node in self.nodes.iter().filter(|node| node.role == "metadata") {
-                let absent = if node.checkpoint_known { "no checkpoint" } else { "unknown" };
-                let kept = node.checkpoint.map_or_else(|| absent.to_owned(), |checkpoint| checkpoint.to_string());
-                writeln!(f, "          {}: {kept}", Printable(&node.name))?;
-            }
-        }
-        self.refused_peers.iter().flatten().try_for_each(|peer| writeln!(f, "refused   {peer}"))
-    }
-
-    fn write_nodes(&self, f: &mut dyn fmt::Write) -> fmt::Result {
-        let cells =
-            |node: &NodeReport| [node.name.clone(), node.role.into(), node.state.into(), node.address.to_string()];
-        for (node, line) in self.nodes.iter().zip(table(self.nodes.iter().map(cells), &[])) {
-            write!(f, "  {line}")?;
-            let mut refused = self.refused.iter().flatten().filter(|_| node.role == "chunk" && node.is_down());
-            if let Some(server) = refused.find(|server| server.name == node.name) {
-                write!(f, "  runs at {}, but is refused", server.address)?;
-            }
-            if let Some(pid) = node.pid {
-                write!(f, "  pid {pid}")?;
-            }
-            if let Some(lag) = node.lag_entries {
-                write!(f, "  {lag} entries behind")?;
-            }
-            if let Some(stall) = node.progress.stall() {
-                write!(f, "  {}", Printable(&stall))?;
-            }
-            if let Some(skew) = node.clock_skew_ms {
-                write!(f, "  clock {skew:+} ms")?;
-            }
-            if let Some((free, capacity)) = node.data_free_bytes.zip(node.data_capacity_bytes) {
-                write!(f, "  {} of {} free", bytes(free), bytes(capacity))?;
-            }
-            let working = || node.disks.iter().filter(|disk| disk.failure.is_none());
-            if working().next().is_some() {
-                let sum = |of: fn(&DiskView) -> u64| working().map(of).sum::<u64>();
-                let (free, capacity) = (sum(|d| d.free_bytes), sum(|d| d.capacity_bytes));
-                write!(f, "  {} of {} free, {} blocks", bytes(free), bytes(capacity), sum(|d| d.blocks))?;
-                match sum(|d| d.damaged_blocks) {
-                    0 => {}
-                    damaged => write!(f, ", {damaged} damaged")?,
-                }
-                if node.is_down() {
-                    write!(f, " at its last report")?;
-                }
-            }
-            if let Some(drain) = &node.drain {
-                write!(f, "  {drain}")?;
-            } else if let Some(percent) = node.weight_percent.filter(|percent| *percent < FULL_WEIGHT) {
-                write!(f, "  weight {percent}%")?;
-            }
-            writeln!(f)?;
-            for (disk, failure) in node.disks.iter().filter_map(|d| Some((d.disk, d.failure.as_ref()?))) {
-                writeln!(f, "    disk {disk} failed: {}", Printable(failure))?;
-            }
-            for disk in node.full_disks() {
-                writeln!(f, "    disk {} is full", disk.disk)?;
-            }
-            for (disk, drain) in node.disks.iter().filter_map(|d| Some((d.disk, d.drain.as_ref()?))) {
-                writeln!(f, "    disk {disk}: {drain}")?;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "?".to_owned());
-        let number = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |value| value.to_string());
-        let is_unknown =
-            |copies: &CopiesView| !copies.counted && copies.blocks_by_copies.iter().all(|blocks| *blocks == 0);
-        writeln!(f, "cluster   {}", text(&self.cluster))?;
-        let leader = self.leader.clone().unwrap_or_else(|| "none".to_owned());
-        writeln!(
-            f,
-            "leader    {leader}, term {}, entry {}, feature level {}",
-            number(self.term),
-            number(self.applied_index),
-            number(self.feature_level.map(u64::from))
-        )?;
-        writeln!(
-            f,
-            "data      {} replicas, {} blocks under-replicated, table {}, {} partitions moving",
-            number(self.replicas.map(u64::from)),
-            number(self.under_replicated.filter(|_| !self.copies.as_ref().is_some_and(is_unknown))),
-            number(self.table_epoch),
-            number(self.moving_partitions)
-        )?;
-        if let Some(copies) = &self.copies {
-            write!(f, "{copies}")?;
-        }
-        if let Some(data) = &self.stored_data {
-            may_fail::write(f, &self.voters(), data)?;
-        }
-        if let Some(account) = &self.account {
-            writeln!(f, "{}", account.line())?;
-        }
-        if let Some(space) = &self.space {
-            write!(f, "{space}")?;
-        }
-        if let Some(snapshots) = &self.snapshots {
-            write!(f, "{snapshots}")?;
-        }
-        if let Some(health) = &self.snapshot_health {
-            write!(f, "{health}")?;
-        }
-        if let Some(trash) = &self.trash {
-            write!(f, "{trash}")?;
-        }
-        if let Some(quotas) = &self.quotas {
-            write!(f, "{quotas}")?;
-        }
-        if let Some(gateways) = &self.s3 {
-            write!(f, "{gateways}")?;
-        }
-        if let Some(reserve) = &self.write_reserve {
-            reserve.write(f)?;
-        }
-        write!(f, "{}", self.programs)?;
-        self.write_upgrade(f)?;
-        writeln!(f, "servers")?;
-        self.write_nodes(f)?;
-        if let Some(mounts) = &self.mounts {
-            writeln!(f, "mounts{}", if mounts.is_empty() { "    none" } else { "" })?;
-            for mount in mounts {
-                let pid = mount.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
-                writeln!(f, "  {}  {:8}  {}{pid}", mount.name, mount.state, Printable(&mount.path.to_string_lossy()))?;
-            }
-        }
-        if let Some(gateway) = &self.gateway {
-            let pid = gateway.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
-            writeln!(f, "gateway\n  {}  {:8}  {}{pid}", gateway.name, gateway.state, gateway.endpoint)?;
-        }
-        let none = if self.leader.is_some() { "  none" } else { "  ?" };
-        writeln!(f, "sessions{}", if self.sessions.is_empty() { none } else { "" })?;
-        for session in &self.sessions {
-            write!(f, "  {}  {}, {} files open", session.session, Printable(&session.client), session.open_files)?;
-            match session.silent_ms {
-                Some(silent) => writeln!(f, ", last contact {:.1}s ago", silent as f64 / 1000.0)?,
-                None => writeln!(f, ", no contact since the leader changed")?,
-            }
-        }
-        stops::write(f, self.stopped.as_deref().unwrap_or_default())?;
-        losses::write(f, self.losses.as_deref().unwrap_or_default())?;
-        for MissingPart { name, reason } in &self.unknown {
-            writeln!(f, "unknown   {}: {}", Printable(name), Printable(reason))?;
-        }
-        match &self.problem {
-            Some(problem) => writeln!(f, "problem   {}", Printable(problem)),
-            None => Ok(()),
-        }
-    }
 }
 
 impl ReserveView {
@@ -647,97 +399,12 @@ impl ReserveView {
         let ReserveStatus { budget_bytes, granted_bytes, full, full_mounts } = status;
         Self { budget_bytes, granted_bytes, full, full_mounts }
     }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let budget = self.budget_bytes.map_or_else(|| "?".to_owned(), bytes);
-        writeln!(f, "reserve   {} of {budget} reserved by clients", bytes(self.granted_bytes))
-    }
 }
 
 impl AvailabilityView {
     fn of(availability: &Availability) -> Self {
         let Availability { partitions, unwritable_partitions, ref owners, .. } = *availability;
         Self { partitions, unwritable_partitions, owners: owners.iter().map(|owner| owner.0).collect() }
-    }
-}
-
-impl NodeReport {
-    /// Creates the entry for a server whose state is unknown. The server is shown as down.
-    pub fn unknown(name: String, role: &'static str, node: Option<u64>, address: SocketAddr) -> Self {
-        Self {
-            name,
-            role,
-            state: NodeState::Down.as_str(),
-            node,
-            address,
-            pid: None,
-            is_former_member: false,
-            lag_entries: None,
-            progress: ProgressView::default(),
-            clock_skew_ms: None,
-            program: None,
-            data_free_bytes: None,
-            data_capacity_bytes: None,
-            checkpoint: None,
-            checkpoint_known: false,
-            failure_domain: None,
-            silent_ms: None,
-            weight_percent: None,
-            drain: None,
-            disks: Vec::new(),
-        }
-    }
-
-    /// Returns whether the leader has no contact with the server.
-    pub(super) fn is_down(&self) -> bool {
-        matches!(self.state, "down" | "lost" | "starting")
-    }
-
-    /// Returns the server's full disks. If the server is down, its last report is ignored.
-    pub(super) fn full_disks(&self) -> impl Iterator<Item = &DiskView> {
-        self.disks.iter().filter(|disk| disk.full && !self.is_down())
-    }
-
-    /// Applies the reported weight of the server or of one of its disks.
-    fn weigh(&mut self, weight: &WeightStatus) {
-        match &weight.of {
-            Weighed::Server(_) => (self.weight_percent, self.drain) = (Some(weight.percent), DrainView::of(weight)),
-            Weighed::Disk(number) => {
-                let disks = self.disks.iter_mut().filter(|disk| disk.disk == number.0);
-                disks.for_each(|disk| disk.drain = DrainView::of(weight));
-            }
-        }
-    }
-
-    fn metadata(status: &MetadataStatus) -> Self {
-        let member = &status.member;
-        Self {
-            state: status.state.as_str(),
-            lag_entries: status.lag_entries,
-            clock_skew_ms: status.clock_skew_ms,
-            ..Self::unknown(member.name.clone(), "metadata", Some(member.node.0), member.address)
-        }
-    }
-
-    fn chunk(status: &ChunkStatus) -> Self {
-        let disks = status.disks.iter().map(|disk| DiskView {
-            disk: disk.disk.0,
-            capacity_bytes: disk.capacity_bytes,
-            free_bytes: disk.free_bytes,
-            full: disk.failure.is_none() && disk.free_bytes < MAX_BLOCK_BYTES as u64,
-            blocks: disk.blocks,
-            damaged_blocks: disk.damaged_blocks,
-            failure: disk.failure.clone(),
-            drain: None,
-        });
-        Self {
-            state: status.state.as_str(),
-            failure_domain: Some(status.failure_domain.clone()),
-            weight_percent: Some(FULL_WEIGHT),
-            silent_ms: status.silent_ms,
-            disks: disks.collect(),
-            ..Self::unknown(status.name.clone(), "chunk", Some(u64::from(status.node.0)), status.address)
-        }
     }
 }
 
@@ -757,37 +424,6 @@ impl SessionReport {
 mod tests {
     use super::*;
     use crate::cluster_report::text::json_text;
-    use cairn_proto::ids::{ChunkNodeId, DiskId};
-    use cairn_proto::protocol::chunk_control::DiskReport;
-
-    #[test]
-    fn a_disk_is_full_when_the_largest_block_does_not_fit() {
-        let is_full = |free_bytes, failure: Option<&str>| {
-            let disk = DiskReport {
-                disk: DiskId(1),
-                capacity_bytes: 1 << 30,
-                free_bytes,
-                reserve_bytes: 0,
-                room_bytes: free_bytes,
-                file_system: 0,
-                blocks: 0,
-                damaged_blocks: 0,
-                failure: failure.map(str::to_owned),
-            };
-            let status = ChunkStatus {
-                node: ChunkNodeId(1),
-                name: "chunk1".to_owned(),
-                address: SocketAddr::from(([127, 0, 0, 1], 7101)),
-                failure_domain: String::new(),
-                state: NodeState::Up,
-                silent_ms: None,
-                disks: vec![disk],
-            };
-            NodeReport::chunk(&status).disks[0].full
-        };
-        let largest = MAX_BLOCK_BYTES as u64;
-        assert_eq!([is_full(largest - 1, None), is_full(largest, None), is_full(0, Some("EIO"))], [true, false, false]);
-    }
 
     #[test]
     fn a_dead_cluster_has_a_null_leader_in_json() {

@@ -2,8 +2,9 @@
 
 use cairn_proto::protocol::waiting_work::WorkKind;
 
+use crate::cluster_report::nodes::NodeReport;
 use crate::cluster_report::repair::RepairState;
-use crate::cluster_report::report::{NodeReport, Report};
+use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{duration, some_of};
 
 /// The general rule for when repair begins. This text is shown if the leader does not report the state of repair.

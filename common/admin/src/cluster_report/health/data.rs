@@ -2,7 +2,8 @@
 
 use super::advice;
 use super::finding::{Finding, Severity};
-use crate::cluster_report::report::{DiskView, Report};
+use crate::cluster_report::nodes::DiskView;
+use crate::cluster_report::report::Report;
 use crate::cluster_report::text::{HAS, IS, bytes, counted, counted_with, some_of};
 use cairn_proto::protocol::waiting_work::WorkKind;
 use cairn_proto::protocol::weights::FULL_WEIGHT;

@@ -1,7 +1,8 @@
 //! Health checks of metadata servers that run but make no progress.
 
 use super::finding::{Finding, Severity};
-use crate::cluster_report::report::{NodeReport, Report};
+use crate::cluster_report::nodes::NodeReport;
+use crate::cluster_report::report::Report;
 use crate::cluster_report::text::some_of;
 
 /// Reports each metadata server that has stalled, and a group that cannot commit although it has a leader.

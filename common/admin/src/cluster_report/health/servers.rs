@@ -6,7 +6,8 @@ use super::finding::{Finding, Severity, they_are};
 use super::refusals::is_refused;
 use super::upgrade::speaks_other_protocol;
 use super::{advice, progress};
-use crate::cluster_report::report::{NodeReport, Report};
+use crate::cluster_report::nodes::NodeReport;
+use crate::cluster_report::report::Report;
 use crate::cluster_report::text::some_of;
 
 /// A metadata server that lags by more than this many log entries is reported as catching up.

@@ -14,7 +14,6 @@ use cairn_runtime::telemetry::print_error;
 use futures::TryStreamExt;
 use openraft::RaftLogReader;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
-use rocksdb::Cache;
 
 use crate::log::RaftLog;
 use crate::node_identity;
@@ -22,9 +21,6 @@ use crate::rocksdb_engine::RocksEngine;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::types::LogId;
-
-/// The size of the block cache, in bytes.
-const CACHE_BYTES: usize = 64 << 20;
 
 /// Adds the server's access list to its state, if the list is newer than the state and the log. The server must be the
 /// only member, and `last` the end of its log.
@@ -40,7 +36,7 @@ pub(super) async fn adopt(data: &Path, log: &mut RaftLog, last: LogId) -> io::Re
             return Ok(());
         }
     };
-    let store = Arc::new(StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES)))?);
+    let store = Arc::new(StateStore::open(data, RocksEngine::offline_opener())?);
     let is_newer = || {
         let changes = access::revocation_count(&*store.engine().view()).map_err(io::Error::other)?;
         io::Result::Ok(list.version().changes > changes)

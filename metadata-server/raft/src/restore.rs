@@ -14,7 +14,6 @@ use cairn_proto::protocol::backups::BackupHead;
 use cairn_runtime::durable_file;
 use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
-use rocksdb::Cache;
 
 use super::log::RaftLog;
 use super::node_identity::{self, IdentityError};
@@ -32,8 +31,6 @@ use cairn_meta_namespace::storage::{StorageError, Transaction};
 const RESTORING_FILE: &str = "RESTORING";
 /// The files and directories that a restore creates before it writes the identity file.
 const PARTS: [&str; 4] = ["state", "log", "snapshots", state_store::CREATED_FILE];
-/// The size of the block cache, in bytes.
-const CACHE_BYTES: usize = 64 << 20;
 
 /// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +99,7 @@ pub async fn restore(
         return Err(RestoreError::Cluster { backup: head.cluster, own: cluster });
     }
     prepare_directory(data)?;
-    let engine = StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES)))?.engine();
+    let engine = StateStore::open(data, RocksEngine::offline_opener())?.engine();
     // The access list shows whether the cluster was restored or recovered since this backup was made.
     let of_backup = lineage::of(head.position.0);
     let latest = access_list.map_or(0, |list| list.version().lineage).max(of_backup);

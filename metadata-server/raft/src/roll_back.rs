@@ -26,7 +26,6 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use openraft::{EntryPayload, RaftLogReader};
 use parking_lot::Mutex;
-use rocksdb::Cache;
 use tokio::time::Instant;
 
 use crate::errors::{forbidden, unavailable};
@@ -40,8 +39,6 @@ use crate::{checkpoint, node_identity, startup};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The size of the block cache, in bytes.
-const CACHE_BYTES: usize = 8 << 20;
 const CLOSED: &str = "the cluster has changed since the upgrade, or the checkpoint has expired. To return to the earlier \
     release anyway, restore a metadata backup of that release, which loses all later changes (see \
     docs/operations/backup.md)";
@@ -71,8 +68,7 @@ impl Rollback {
         let (identity, first_members) = node_identity::load(data).map_err(io::Error::other)?;
         let (mut peers, mut databases) = (Vec::new(), None);
         if !checkpoint::is_restoring(data)? {
-            let engine = RocksEngine::opener(Cache::new_lru_cache(CACHE_BYTES));
-            let (store, log) = startup::open(data, own, engine).map_err(io::Error::other)?;
+            let (store, log) = startup::open(data, own, RocksEngine::offline_opener()).map_err(io::Error::other)?;
             let (way_back, members) = read(&store, &log).await?;
             if way_back == WayBack::Closed {
                 return Err(io::Error::other(CLOSED));

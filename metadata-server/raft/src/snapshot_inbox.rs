@@ -211,8 +211,6 @@ fn invalid(reason: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use rocksdb::Cache;
-
     use super::*;
     use crate::disk_space::Room;
     use crate::rocksdb_engine::RocksEngine;
@@ -259,7 +257,7 @@ mod tests {
     }
 
     fn open_inbox(directory: &Path) -> SnapshotInbox {
-        let open = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
+        let open = RocksEngine::offline_opener();
         SnapshotInbox::new(Arc::new(StateStore::open(directory, open).unwrap()))
     }
 

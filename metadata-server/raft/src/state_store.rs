@@ -94,6 +94,7 @@ pub struct StateStore {
     excess: watch::Sender<u64>,
     applied_bytes: AtomicU64,
     bytes_since_snapshot: AtomicU64,
+    earliest_stamp: Mutex<Option<Timestamp>>,
     disk: DiskWait,
 }
 
@@ -130,6 +131,7 @@ impl StateStore {
             excess: watch::Sender::new(0),
             applied_bytes: AtomicU64::new(0),
             bytes_since_snapshot: AtomicU64::new(0),
+            earliest_stamp: Mutex::new(None),
             disk: DiskWait::default(),
         })
     }
@@ -207,6 +209,17 @@ impl StateStore {
         self.bytes_since_snapshot.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    /// Notes that the state is about to get data with this timestamp.
+    pub(super) fn note_stamp(&self, time: Timestamp) {
+        let mut earliest = self.earliest_stamp.lock();
+        *earliest = Some(earliest.map_or(time, |earliest| earliest.min(time)));
+    }
+
+    /// Returns the earliest timestamp that was noted since the last call.
+    pub(super) fn take_earliest_stamp(&self) -> Option<Timestamp> {
+        self.earliest_stamp.lock().take()
+    }
+
     /// Returns the size of the entries that were applied since the last snapshot or the start, whichever is later.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot.load(Ordering::Relaxed)
@@ -248,6 +261,8 @@ impl StateStore {
             copy_database(&snapshot.database(), &own.database())?;
             own.complete(meta.clone())?
         };
+        // The commands that the snapshot replaces may have had any timestamp.
+        self.note_stamp(Timestamp::default());
         write_current(&self.state, &name)?;
         let old = std::mem::replace(&mut *self.engine.write(), engine);
         old.retire();
@@ -346,14 +361,13 @@ mod tests {
 
     use bytes::Bytes;
     use openraft::vote::RaftLeaderId;
-    use rocksdb::Cache;
 
     use super::*;
     use crate::rocksdb_engine::RocksEngine;
     use cairn_meta_namespace::storage::ReadView;
 
     fn open(data: &Path) -> io::Result<StateStore> {
-        StateStore::open(data, RocksEngine::opener(Cache::new_lru_cache(1 << 20)))
+        StateStore::open(data, RocksEngine::offline_opener())
     }
 
     /// Commits one key and marks the entries up to `index` as applied.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use cairn_proto::clock::{HybridClock, SystemClock};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use rocksdb::Cache;
 use tempfile::TempDir;
 
 use super::log::RaftLog;
@@ -23,7 +22,7 @@ struct Builder;
 impl StoreBuilder<TypeConfig, RaftLog, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
-        let open = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
+        let open = RocksEngine::offline_opener();
         let store = Arc::new(StateStore::open(directory.path(), open).unwrap());
         let logic = |_: &mut Transaction<'_>, _: &Command| Ok(Outcome::Done);
         let clock = Arc::new(HybridClock::new(Arc::new(SystemClock)));

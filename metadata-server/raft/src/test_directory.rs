@@ -10,7 +10,6 @@ use cairn_proto::protocol::admin::MetadataMember;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::vote::RaftLeaderId;
-use rocksdb::Cache;
 use tempfile::TempDir;
 
 use crate::log::RaftLog;
@@ -28,7 +27,7 @@ pub(crate) fn member(node: u16) -> MetadataMember {
 }
 
 pub(crate) fn open(data: &Path, node: u16) -> (StateStore, RaftLog) {
-    startup::open(data, &member(node), RocksEngine::opener(Cache::new_lru_cache(1 << 20))).unwrap()
+    startup::open(data, &member(node), RocksEngine::offline_opener()).unwrap()
 }
 
 /// Adds an entry to the log for each action. The state does not apply them.

@@ -46,6 +46,8 @@ const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
 /// lookup, and still fills the cache. Otherwise lookups of neighbouring keys would each read and decompress the same
 /// block.
 const CACHED_BACKGROUND_KEYS: usize = 16;
+/// The size of the block cache while the server is stopped, in bytes.
+const OFFLINE_CACHE_BYTES: usize = 64 << 20;
 
 /// An engine that keeps the state in a RocksDB directory.
 pub struct RocksEngine {
@@ -89,8 +91,9 @@ impl RocksEngine {
         Ok(Self { database, current, last: Mutex::new(last), durable, sizes })
     }
 
-    /// Returns a function that opens engines which share one cache.
-    pub fn opener(cache: Cache) -> OpenEngine {
+    /// Returns a function that opens the state of a stopped server.
+    pub fn offline_opener() -> OpenEngine {
+        let cache = Cache::new_lru_cache(OFFLINE_CACHE_BYTES);
         Arc::new(move |directory| Ok(Arc::new(Self::open(directory, &cache)?)))
     }
 

@@ -10,7 +10,6 @@ use cairn_testing::file_damage::{Files, Harm};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::vote::RaftLeaderId;
-use rocksdb::Cache;
 use tempfile::TempDir;
 
 use super::*;
@@ -33,7 +32,7 @@ fn log_id(index: u64) -> LogId {
 /// Opens a data directory as the program does.
 fn start(data: &Path) -> Result<(StateStore, RaftLog), String> {
     let (NodeIdentity { node, incarnation, .. }, _) = node_identity::load(data).map_err(|error| error.to_string())?;
-    let engine = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
+    let engine = RocksEngine::offline_opener();
     open(data, &MetadataMember { node, incarnation, ..member(1) }, engine).map_err(|error| error.to_string())
 }
 
@@ -185,7 +184,7 @@ async fn the_state_proves_a_cut_unless_others_may_have_committed_its_entries() {
     {
         let data = young().await;
         let (files, log) = without_synced_position(data.path());
-        let store = StateStore::open(data.path(), RocksEngine::opener(Cache::new_lru_cache(1 << 20))).unwrap();
+        let store = StateStore::open(data.path(), RocksEngine::offline_opener()).unwrap();
         apply(&store, 0..30, voter);
         drop(store);
         let mut applied = Files::read(data.path()).unwrap();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use cairn_net::transport::PeerIdentity;
-use cairn_proto::ids::{DiskId, RequestId};
+use cairn_proto::ids::{DiskId, RequestId, TableEpoch};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, Heartbeat, RepairTask};
 
@@ -32,6 +32,11 @@ pub(super) async fn handle(
     leader.second_group.check_disks(table, &peer.name, &heartbeat.disks)?;
     let tasks = record(context, leader, peer, request, heartbeat).await;
     leader.chunk_servers.record_sync_latencies(node, sync_micros);
+    // A disk gets partitions only after its first report, so the first table is due when all servers have reported.
+    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    if table == TableEpoch(0) && !leader.chunk_servers.is_learning(timeout, |_| true, now) {
+        leader.disks_changed.notify_one();
+    }
     let (register, tasks) = tasks?.map_or((true, Vec::new()), |tasks| (false, tasks));
     Ok(ChunkControlReply::Heard { table, tasks, register, servers: context.group.addresses() })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_net::identity::KnownCertificates;
 use cairn_net::transport;
 use cairn_proto::clock::Clock;
+use cairn_proto::ids::TableEpoch;
 use cairn_proto::protocol::admin::{
     AdminRequest, ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus,
 };
@@ -53,7 +54,8 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
         applied_index: group.applied_index,
         metadata,
         chunk: leader.chunk_servers.servers().into_iter().map(|server| chunk_status(server, timeout, now)).collect(),
-        table: table.epoch,
+        // The first table arrives in several commands, and each of them increases the epoch.
+        table: if table.rows.is_empty() { TableEpoch(0) } else { table.epoch },
         replicas: table.replicas_of(table.fallback_pool()),
         moving_partitions: table.all_rows().filter(|row| !row.next.is_empty()).count() as u64,
         under_replicated_blocks: redundancy.under_replicated(),

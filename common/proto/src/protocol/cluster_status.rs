@@ -110,7 +110,7 @@ pub struct ClusterStatus {
     pub metadata: Vec<MetadataStatus>,
     /// The chunk servers.
     pub chunk: Vec<ChunkStatus>,
-    /// The epoch of the partition table.
+    /// The epoch of the partition table, or 0 until the first table is complete.
     pub table: TableEpoch,
     /// The replication factor of the default pool.
     pub replicas: u8,

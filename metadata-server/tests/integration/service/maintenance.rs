@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_meta::namespace::command::{Action, Outcome};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::ids::{DiskId, DiskUuid, Generation, Incarnation, PoolId};
+use cairn_proto::ids::{DiskId, DiskUuid, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
+use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::block_gc::HeldBlock;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
@@ -116,6 +118,35 @@ pub(super) async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: 
     }
     table(&cluster.mount("first").await).await;
     started
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_table_follows_the_first_heartbeats_at_once() {
+    let cluster = Cluster::start_paused(1, patient()).await;
+    // The first session of a new leader has to wait.
+    let mount = cluster.mount("m1").await;
+    let begun = Instant::now();
+    let _servers = start(&cluster, 3, 1, 0).await;
+    assert!(begun.elapsed() < CHUNK_HEARTBEAT_INTERVAL / 2, "{:?}", begun.elapsed());
+    assert_eq!(table(&mount).await.disks.len(), 3);
+}
+
+/// `cairnctl dev up` waits for the status to show a table.
+#[tokio::test(start_paused = true)]
+async fn the_status_shows_no_table_until_every_partition_has_owners() {
+    let cluster = Cluster::start_paused(1, patient()).await;
+    let (name, address) = ("c0".to_owned(), SocketAddr::from(([127, 0, 0, 2], 7000)));
+    let disks = vec![RegisteredDisk { uuid: DiskUuid::random(), capacity_bytes: 1 << 30 }];
+    let registration = Registration { incarnation: Incarnation(1), address, failure_domain: name.clone(), name, disks };
+    let registered = cluster.propose(Action::RegisterChunkServer(registration)).await;
+    let Outcome::Registered { disks, .. } = registered else { panic!("{registered:?}") };
+    let (admin, row) = (cluster.client(Role::Admin, "admin"), PartitionRow { current: disks, next: Vec::new() });
+    for (base, partitions, shown) in [(0, 0..63, 0), (1, 63..64, 2)] {
+        let rows = partitions.map(|partition| (PartitionId(partition), row.clone())).collect();
+        let installed = cluster.propose(Action::InstallRows { base: TableEpoch(base), rows }).await;
+        assert_eq!(installed, Outcome::TableInstalled { epoch: TableEpoch(base + 1), installed: true });
+        assert_eq!(admin.report(typed!(AdminRequest::Status)).await.table, TableEpoch(shown));
+    }
 }
 
 #[tokio::test(start_paused = true)]

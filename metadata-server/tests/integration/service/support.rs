@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use cairn_meta::namespace;
+use cairn_meta::namespace::command::{Action, Outcome};
 use cairn_meta::raft::{GroupOptions, MetadataGroup};
 use cairn_meta::raft::{NodeIdentity, node_identity};
 use cairn_meta::service::in_memory::{Disks, PausedClock, Server, member};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
+use cairn_meta::storage::{MemoryEngine, StorageEngine};
 use cairn_net::identity::{ClusterAuthority, Identity};
 use cairn_net::transport::fake::Routes;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
@@ -58,6 +60,8 @@ struct World {
     routes: Arc<Routes>,
     clock: Arc<PausedClock>,
     first: Option<Change>,
+    /// The storage of each server's last run.
+    disks: BTreeMap<usize, (Disks, Arc<MemoryEngine>)>,
 }
 
 /// Makes the first server differ from the others.
@@ -89,7 +93,7 @@ impl Cluster {
         Self::start_in(None, members, timings).await
     }
 
-    /// Starts a group for a test with paused time. A stopped node cannot be started again.
+    /// Starts a group for a test with paused time. Only [`Self::restart_after`] can start a node again.
     pub(crate) async fn start_paused(members: u64, timings: ServiceTimings) -> Self {
         Self::start_in(Some(World::default()), members, timings).await
     }
@@ -183,14 +187,16 @@ impl Cluster {
             trash_keep_s: Some(0),
             timings: self.timings.clone(),
         };
-        if let Some(world) = &self.world {
+        if let Some(world) = &mut self.world {
             let peer = PeerIdentity { cluster, role: Role::Metadata, name };
             let mut group =
                 group_options(world.routes.link(Some(address), peer), world.clock.clone(), Default::default());
             if let Some(change) = world.first.as_ref().filter(|_| index == 0) {
                 change(&mut group);
             }
-            let Server { group, service } = Disks::with_state(Arc::default()).start(group, options).await.unwrap();
+            let state = Arc::new(MemoryEngine::default());
+            let disks = world.disks.entry(index).or_insert((Disks::with_state(state.clone()), state)).0.clone();
+            let Server { group, service } = disks.start(group, options).await.unwrap();
             world.routes.connect(address, service.clone());
             self.nodes[index] = Some(Node { group, service, quic: None });
             return;
@@ -236,6 +242,27 @@ impl Cluster {
         }
     }
 
+    /// Stops the only server of a test with paused time cleanly, and starts it with the clock this many seconds later.
+    #[boxed]
+    pub(crate) async fn restart_after(&mut self, seconds: i64) {
+        let group = self.nodes[0].as_ref().unwrap().group.clone();
+        let (disks, state) = self.world.as_ref().unwrap().disks[&0].clone();
+        self.stop_node(0).await;
+        group.shutdown().await;
+        disks.log.detach();
+        // Paused time advances only when every task is idle, so the old group does nothing after this.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        state.flush().unwrap();
+        disks.log.restart();
+        self.step_clocks(seconds);
+        self.start_node(0).await;
+    }
+
+    /// Moves the wall clocks of all servers, in a test with paused time.
+    pub(crate) fn step_clocks(&self, seconds: i64) {
+        self.world.as_ref().unwrap().clock.step(seconds);
+    }
+
     /// The node that leads and answers.
     pub(crate) async fn leader(&self) -> usize {
         let leading = || {
@@ -249,6 +276,12 @@ impl Cluster {
     pub(crate) async fn applied(&self) -> u64 {
         let leader = self.leader().await;
         self.nodes[leader].as_ref().unwrap().group.status().applied_index
+    }
+
+    /// Puts a command into the leader's log, without the service.
+    pub(crate) async fn propose(&self, action: Action) -> Outcome {
+        let leader = self.leader().await;
+        self.nodes[leader].as_ref().unwrap().group.propose(RequestId::NONE, action).await.unwrap()
     }
 
     pub(crate) fn audit_to(&self, index: usize, log: AuditLog) {

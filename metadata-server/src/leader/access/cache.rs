@@ -14,7 +14,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use super::locations::Locations;
 use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
-use crate::namespace::{access, cluster};
+use crate::namespace::access;
 
 /// The maximum number of cached certificates, and of cached sessions. A full cache is cleared.
 const MAX_CACHED_ENTRIES: usize = 100_000;
@@ -23,7 +23,7 @@ const MAX_CACHED_ENTRIES: usize = 100_000;
 #[derive(Default)]
 pub(crate) struct Access {
     grants: RwLock<HashMap<String, Option<Grant>>>,
-    owners: RwLock<HashMap<SessionId, Option<String>>>,
+    owners: RwLock<HashMap<SessionId, String>>,
     addresses: Mutex<HashMap<SessionId, SocketAddr>>,
     /// A lock for each certificate, which a change of its grant holds exclusively.
     pauses: Mutex<HashMap<String, Arc<tokio::sync::RwLock<()>>>>,
@@ -85,17 +85,14 @@ impl Access {
         session: SessionId,
         certificate: &str,
     ) -> Result<Option<bool>, ServiceError> {
-        let is_owner = |owner: &Option<String>| owner.as_ref().is_none_or(|owner| owner == certificate);
         if let Some(owner) = self.owners.read().get(&session) {
-            return Ok(Some(is_owner(owner)));
+            return Ok(Some(owner == certificate));
         }
-        let view = context.group.view();
-        if cluster::session(&*view, session).map_err(broken)?.is_none() {
-            // An expired session still has its owner, who may resume it.
-            return Ok(access::session_owner(&*view, session).map_err(broken)?.map(|owner| owner == certificate));
-        }
-        let owner = access::session_owner(&*view, session).map_err(broken)?;
-        let is_allowed = is_owner(&owner);
+        // An expired session still has its owner, who may resume it.
+        let Some(owner) = access::session_owner(&*context.group.view(), session).map_err(broken)? else {
+            return Ok(None);
+        };
+        let is_allowed = owner == certificate;
         let mut owners = self.owners.write();
         if owners.len() >= MAX_CACHED_ENTRIES {
             owners.clear();

@@ -211,12 +211,8 @@ pub(super) fn permitted_readers(
     let mut permitted = Vec::new();
     for session in sessions {
         let view = context.group.view();
-        let grant = match access::session_owner(&*view, session)? {
-            Some(certificate) => access::grant_of(&*view, &certificate)?,
-            // The session was opened before the cluster supported grants.
-            None => Some(Grant::ALL),
-        };
-        let Some(grant) = grant else { continue };
+        let Some(certificate) = access::session_owner(&*view, session)? else { continue };
+        let Some(grant) = access::grant_of(&*view, &certificate)? else { continue };
         match Check::new(&*view, &leader.access.locations, grant, session).require_all(files.clone(), Need::Read) {
             Ok(()) => permitted.push(session),
             Err(Refusal::Forbidden(_)) => {}

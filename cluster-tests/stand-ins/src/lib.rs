@@ -1,8 +1,8 @@
 //! Stand-ins for thousands of clients and chunk servers, which put their load on unmodified metadata servers.
 //!
 //! Each stand-in has its own certificate, socket and QUIC connection, and sends the real messages at the real
-//! intervals. It stores nothing. If the leader is too old for a message, the stand-in falls back as the real program
-//! does. The metadata servers must belong to a cluster of `cairnctl dev`, and must listen on loopback addresses.
+//! intervals. It stores nothing. The metadata servers must belong to a cluster of `cairnctl dev`, and must listen on
+//! loopback addresses.
 
 mod chunk_server;
 mod client;

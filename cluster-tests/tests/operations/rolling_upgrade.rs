@@ -1,7 +1,7 @@
 //! Every program of a busy cluster is replaced, one at a time, in the order of the manual.
 //!
 //! `CAIRN_NEXT_PROGRAMS` names the new programs. The release tier builds them with `deploy/next-programs`, which appends
-//! one request to the protocol. Without that variable, each program is replaced by itself.
+//! one request to the protocol. Without that variable, each program restarts with the same build.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -180,7 +180,7 @@ impl InodeId {
 }
 
 impl RequestId {
-    /// Marks the commands that the leader proposes by itself.
+    /// Marks the commands of automatic work, which no user has requested.
     pub const NONE: Self = Self(0);
 
     /// Generates a random request ID, which is never zero.

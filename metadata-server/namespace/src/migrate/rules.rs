@@ -72,8 +72,8 @@ pub(crate) enum Rule {
     StoredTargets,
     /// The state records the names that locked files lose, and whether a file that takes such a name is locked.
     FormerNames,
-    /// A retained lock keeps its kind and its ranges, and refuses no request by itself. A claim lists the locks that
-    /// other sessions take.
+    /// A retained lock keeps its kind and its ranges. A request that only such locks block is repeated after their
+    /// recall, and is not refused. A claim lists the locks that other sessions take.
     ExactLocks,
     /// A directory that gets its inherited class as its own is still converted if a scan has yet to reach it.
     UnscannedClasses,

@@ -66,7 +66,7 @@ pub(crate) trait Record: Sized {
     const VERSION: u8 = 1;
 
     /// Returns the record version of this value. It is above `VERSION` only for a value with a field that requires a
-    /// higher feature level, so that older servers can read all other values.
+    /// higher feature level, so that a replayed command writes the same bytes as in its own release.
     fn version(&self) -> u8 {
         Self::VERSION
     }

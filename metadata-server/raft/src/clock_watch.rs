@@ -14,6 +14,7 @@ use cairn_proto::typed;
 use futures::future::join_all;
 use tokio::sync::watch;
 
+use super::elapsed::Elapsed;
 use super::handle::RaftHandle;
 use super::metrics;
 
@@ -52,6 +53,7 @@ pub(super) fn start(
     transport: Arc<dyn Transport>,
     machine: Arc<dyn Clock>,
     group: Arc<HybridClock>,
+    elapsed: Arc<Elapsed>,
 ) -> Compared {
     let compared = watch::Sender::new(false);
     let result = Compared(compared.subscribe());
@@ -82,6 +84,9 @@ pub(super) fn start(
             group.let_return(is_right);
             if is_quorum(raft.metrics().membership_config.membership().get_joint_config(), &known) {
                 compared.send_replace(true);
+            }
+            if *compared.borrow() {
+                elapsed.update();
             }
             let pause = match *compared.borrow() {
                 false => FIRST_PERIOD,

@@ -27,6 +27,7 @@ use super::admission::{Admission, Agreement, Introduction, Past};
 use super::ballot::Ballot;
 use super::checkpoint::Checkpoint;
 use super::clock_watch::{self, Compared};
+use super::elapsed::Elapsed;
 use super::handle::RaftHandle;
 use super::handover::Handover;
 use super::leadership_check::{LeadershipCheck, Need};
@@ -62,6 +63,7 @@ pub struct MetadataGroup {
     inbox: Arc<SnapshotInbox>,
     clock: Arc<HybridClock>,
     compared: Compared,
+    elapsed: Arc<Elapsed>,
     admission: Admission,
     proposer: Proposer,
     check: LeadershipCheck,
@@ -140,6 +142,7 @@ impl MetadataGroup {
             Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
         let checkpoint = Checkpoint::open(&data).map_err(|e| io_error("cannot read the checkpoint", e))?;
+        let elapsed = Arc::new(Elapsed::open(&data, machine_clock.clone(), clock.clone(), store.clone()));
         let (own, retention) = (member.clone(), Arc::new(Retention::new(&timings)));
         let (standing, writes) = (Arc::new(Standing::new(&shown_directory, timings.stall_timeout)), log.writes());
         let network = Arc::new(Network {
@@ -177,7 +180,8 @@ impl MetadataGroup {
         maintenance::start(handle.clone(), store.clone(), acquaintances, retention, timings.clone());
         let leadership = || watched.leadership.clone();
         sampler::start(handle.clone(), writes, failure);
-        let compared = clock_watch::start(handle.clone(), transport, machine_clock.clone(), clock.clone());
+        let compared =
+            clock_watch::start(handle.clone(), transport, machine_clock.clone(), clock.clone(), elapsed.clone());
         let proposer =
             Proposer::start(handle.clone(), clock.clone(), compared.clone(), leadership(), timings.propose_timeout);
         let check = LeadershipCheck::start(handle.clone(), machine_clock, leadership(), &timings);
@@ -193,6 +197,7 @@ impl MetadataGroup {
             inbox,
             clock,
             compared,
+            elapsed,
             admission,
             proposer,
             check,
@@ -336,6 +341,13 @@ impl MetadataGroup {
     pub async fn agreed_time(&self) -> Timestamp {
         self.compared.wait().await;
         self.clock.truth()
+    }
+
+    /// Returns the time that decides whether data from `since` or later has expired. It lags behind the agreed time by
+    /// all that this server has not seen pass after `since`, such as a step of the clocks or its own downtime.
+    pub async fn steady_time(&self, since: Timestamp) -> Timestamp {
+        self.compared.wait().await;
+        self.elapsed.steady_time(since)
     }
 
     /// Adds `new` as a learner and waits until it has caught up. Then makes `new` a voter in place of `lost`, and

@@ -11,6 +11,7 @@ mod command_counts;
 mod commit_notices;
 mod damage;
 mod disk_space;
+mod elapsed;
 pub mod errors;
 pub mod group;
 mod handle;

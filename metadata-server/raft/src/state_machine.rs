@@ -89,6 +89,9 @@ impl StateMachine {
                 EntryPayload::Normal(batch) => {
                     let commands = batch.commands().map_err(io::Error::other)?;
                     outcomes.reserve(commands.len());
+                    if let Some(earliest) = commands.iter().map(|command| command.time).min() {
+                        self.store.note_stamp(earliest);
+                    }
                     for command in commands {
                         applied.time = applied.time.max(command.time);
                         let (begun, keys_before) = (Instant::now(), tx.changed_keys());

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_net::transport::{Answer, Incoming};
@@ -92,18 +92,27 @@ pub struct PausedClock {
     monotonic: Duration,
     /// Each reading of the wall clock adds a nanosecond, so that later events have later timestamps.
     readings: AtomicU64,
+    ahead_s: AtomicI64,
+}
+
+impl PausedClock {
+    /// Moves the wall clock forward or back.
+    pub fn step(&self, seconds: i64) {
+        self.ahead_s.fetch_add(seconds, Ordering::Relaxed);
+    }
 }
 
 impl Default for PausedClock {
     fn default() -> Self {
         let (wall, monotonic) = (SystemClock.wall(), SystemClock.monotonic());
-        Self { begun: Instant::now(), wall, monotonic, readings: AtomicU64::new(0) }
+        Self { begun: Instant::now(), wall, monotonic, readings: AtomicU64::new(0), ahead_s: AtomicI64::new(0) }
     }
 }
 
 impl Clock for PausedClock {
     fn wall(&self) -> Timestamp {
-        self.wall.plus(self.begun.elapsed() + Duration::from_nanos(self.readings.fetch_add(1, Ordering::Relaxed)))
+        let begun = Timestamp { seconds: self.wall.seconds + self.ahead_s.load(Ordering::Relaxed), ..self.wall };
+        begun.plus(self.begun.elapsed() + Duration::from_nanos(self.readings.fetch_add(1, Ordering::Relaxed)))
     }
 
     fn monotonic(&self) -> Duration {

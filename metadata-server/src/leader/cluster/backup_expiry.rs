@@ -40,10 +40,11 @@ impl Worker for BackupExpiry {
             // that takes the backup starts over.
             let is_abandoned =
                 !status.is_complete && !read.contains(&status.backup) && status.made.plus(IDLE_TIMEOUT) < time;
+            let is_expired = status.until < context.group.steady_time(status.made).await;
             // If the cluster was restored from this backup, a newer metadata group has replaced this group and still
             // needs the backup's blocks. An expired backup is therefore kept until the chunk servers have confirmed
             // that they follow this group.
-            if (status.until < time && leader.second_group.is_confirmed()) || is_abandoned {
+            if (is_expired && leader.second_group.is_confirmed()) || is_abandoned {
                 tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
                 context.propose(Action::ForgetBackup { backup: status.backup }).await?;
             } else {

@@ -65,7 +65,8 @@ pub(crate) async fn begin(
     request: RequestId,
     keep: Duration,
 ) -> Result<BackupHead, ServiceError> {
-    let until = context.group.agreed_time().await.plus(keep);
+    // The age of the backup counts from the timestamp of its command, which can be ahead of the agreed time.
+    let until = context.group.agreed_time().await.max(context.group.clock().now()).plus(keep);
     let backup = match context.group.propose(request, Action::BeginBackup { until }).await? {
         Outcome::Backup(backup) => backup,
         other => return Err(unexpected(&other)),

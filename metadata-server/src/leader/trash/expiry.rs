@@ -61,21 +61,23 @@ impl Worker for TrashExpiry {
         if context.clock.monotonic() >= self.next_survey {
             self.survey(context, leader, &summary).await?;
         }
-        let is_due = || trash::is_due(&*context.group.view(), now).map_err(broken);
+        let steady = context.group.steady_time(summary.oldest.unwrap_or(now)).await;
+        let is_due = || trash::is_due(&*context.group.view(), steady).map_err(broken);
         let (batch, available) = (tunables().garbage_batch, leader.metadata_space.lasting_bytes());
         let excess = self.entry_limit.excess(summary.entries, available, context.clock.monotonic());
         let (lacks_space, has_due) = (self.wanted_bytes > 0 && summary.bytes > 0, is_due()?);
-        let by_age = |limit, early| TrashChange::Expire { now, limit, early };
+        let by_age = |now, limit, early| TrashChange::Expire { now, limit, early };
         if has_due {
-            self.propose(context, by_age(batch, None), None).await?;
+            self.propose(context, by_age(steady, batch, None), None).await?;
         } else if lacks_space {
             self.evict_for_space(context, now).await?;
         } else if excess == 0 {
             return Ok(Next::Idle);
         } else if !self.evict_for_number(context, now, excess).await? {
-            self.propose(context, by_age(batch.min(excess), Some((TrashPressure::Entries, u64::MAX))), None).await?;
+            let early = Some((TrashPressure::Entries, u64::MAX));
+            self.propose(context, by_age(now, batch.min(excess), early), None).await?;
         }
-        // Entries that have become due since `now` wait for the next interval, so that they share a command.
+        // Entries that have become due in the meantime wait for the next interval, so that they share a command.
         Ok(if lacks_space || excess > 0 || is_due()? { BUSY_PACE } else { Next::Idle })
     }
 }

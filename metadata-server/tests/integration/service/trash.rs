@@ -20,6 +20,7 @@ use super::chunk_control::{block, commit, patient, with_three_servers};
 use super::support::{Client, Cluster, Mount, name, quick, until};
 
 const ROOT: InodeId = InodeId::ROOT;
+const YEAR_S: i64 = 365 * 86_400;
 
 /// Switches the trash on, and returns an administrator.
 async fn keep(cluster: &Cluster, keep_s: u64) -> Client {
@@ -61,6 +62,56 @@ async fn a_new_leader_lets_entries_expire_on_time_and_otherwise_proposes_nothing
         let found = summary(&admin).await;
         assert_eq!((found.entries, cluster.applied().await - before, found.early_expiry), (entries, commands, None));
     }
+}
+
+/// Lets time pass, and returns the number of entries.
+async fn entries_after(admin: &Client, seconds: u64) -> u64 {
+    sleep(Duration::from_secs(seconds)).await;
+    summary(admin).await.entries
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_of_the_clocks_and_a_new_leader_neither_hasten_nor_delay_expiry() {
+    for members in [1, 3] {
+        let (mut cluster, [mount]) = Cluster::with_mounts(members, quick(), ["m"]).await;
+        let (admin, _beat) = (keep(&cluster, 60).await, mount.beat());
+        create_and_remove(&mount, 1).await;
+        cluster.step_clocks(YEAR_S);
+        assert_eq!(entries_after(&admin, 30).await, 1);
+        create_and_remove(&mount, 1).await;
+        if members > 1 {
+            cluster.stop_node(cluster.leader().await).await;
+        }
+        for (seconds, entries) in [(25, 2), (10, 1), (20, 1), (10, 0)] {
+            assert_eq!(entries_after(&admin, seconds).await, entries, "with {members} members");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_while_the_clocks_are_behind_stays_after_their_correction() {
+    let (cluster, [mount]) = Cluster::with_mounts(3, quick(), ["m"]).await;
+    let (admin, _beat) = (keep(&cluster, 60).await, mount.beat());
+    sleep(Duration::from_secs(100)).await;
+    cluster.step_clocks(-100);
+    sleep(Duration::from_secs(10)).await;
+    create_and_remove(&mount, 1).await;
+    cluster.step_clocks(100);
+    assert_eq!([entries_after(&admin, 55).await, entries_after(&admin, 10).await], [1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_runs_of_a_server_add_up_whatever_its_clock_shows_at_each_start() {
+    let (mut cluster, [mount]) = Cluster::with_mounts(1, quick(), ["m"]).await;
+    let admin = keep(&cluster, 60).await;
+    create_and_remove(&mount, 1).await;
+    // Each run lasts a little over 20 s, and at least half of it counts.
+    let mut found = Vec::new();
+    for _ in 0..7 {
+        found.push(entries_after(&admin, 20).await);
+        cluster.restart_after(YEAR_S).await;
+    }
+    assert_eq!((found[1], found[6]), (1, 0), "{found:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
-//! Compares the extents of two files in snapshots of one cluster, and the data of a file with hashes.
+//! Compares the extents of files in snapshots, and the data of a file with hashes.
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use cairn_proto::block::BlockHash;
 use cairn_proto::extent::ExtentContent;
 use cairn_runtime::boxed;
@@ -26,6 +27,10 @@ pub(crate) fn have_same_source(one: &Piece, other: &Piece) -> bool {
         }
         (one, other) => one == other,
     }
+}
+
+fn has_data(piece: &Piece) -> bool {
+    !matches!(piece.content, None | Some(ExtentContent::Unwritten))
 }
 
 /// Returns the mismatches in the first part of a range that is not empty, and the end of that part. A missing old file
@@ -56,7 +61,6 @@ pub(crate) async fn have_same_bytes(old: Option<File<'_>>, new: File<'_>, range:
 /// Works like [`have_same_bytes`] for ranges in ascending order.
 #[boxed]
 pub(crate) async fn are_equal(old: &mut Cursor<'_>, new: &mut Cursor<'_>, ranges: Vec<Range<u64>>) -> Result<bool> {
-    let has_data = |piece: &Piece| !matches!(piece.content, None | Some(ExtentContent::Unwritten));
     let (mut page, mut bytes) = (Vec::new(), 0);
     for mut rest in ranges {
         while !rest.is_empty() {
@@ -84,6 +88,49 @@ async fn read_equal(old: &Cursor<'_>, new: &Cursor<'_>, page: Vec<(Piece, Piece)
         (Some(bytes), None) | (None, Some(bytes)) => bytes.iter().all(|byte| *byte == 0),
         (before, after) => before == after,
     }))
+}
+
+/// Returns whether each byte in a range of the first file is the byte that one of the other files has there. A piece is
+/// read only if none of them stores it in the same way.
+pub(crate) async fn is_mixture(mut files: Vec<Cursor<'_>>, mut rest: Range<u64>) -> Result<bool> {
+    // For each file, the pieces that must be read.
+    let (mut page, mut bytes) = (Vec::from_iter(files.iter().map(|_| Vec::<Piece>::new())), 0);
+    while !rest.is_empty() {
+        let (mut range, mut pieces) = (rest.clone(), Vec::new());
+        for file in &mut files {
+            range = file.piece(range).await?.range;
+        }
+        for file in &mut files {
+            pieces.push(file.piece(range.clone()).await?);
+        }
+        rest.start = range.end;
+        let own = &pieces[0];
+        if pieces[1..].iter().all(|other| !have_same_source(own, other) && (has_data(own) || has_data(other))) {
+            bytes += range.end - range.start;
+            page.iter_mut().zip(pieces).for_each(|(unread, piece)| unread.push(piece));
+        }
+        if is_full_page(page[0].len(), bytes) || rest.is_empty() {
+            let mut read = Vec::new();
+            for (file, unread) in files.iter().zip(&page) {
+                read.push(file.read(unread).await?);
+            }
+            if !page[0].iter().enumerate().all(|(index, piece)| is_mixed_piece(&read, index, &piece.range)) {
+                return Ok(false);
+            }
+            page.iter_mut().for_each(Vec::clear);
+            bytes = 0;
+        }
+    }
+    Ok(true)
+}
+
+/// `read` has the bytes of each piece of each file.
+fn is_mixed_piece(read: &[Vec<Option<Bytes>>], index: usize, range: &Range<u64>) -> bool {
+    let all = Vec::from_iter(read.iter().map(|file| file[index].as_deref().unwrap_or_default()));
+    let (own, others) = (all[0], &all[1..]);
+    let byte = |bytes: &[u8], at: usize| bytes.get(at).copied().unwrap_or(0);
+    others.contains(&own)
+        || (0..(range.end - range.start) as usize).all(|at| others.iter().any(|other| byte(other, at) == byte(own, at)))
 }
 
 /// Returns the hash of an extent's bytes, if the extent is a whole block.

@@ -185,6 +185,8 @@ impl Transfer<'_, '_> {
         let sent = self.feed.interrupted(marker).await?;
         let incoming = match (self.feed.incoming(), &sent) {
             (Incoming::Trees { old, .. }, Some(new)) => Incoming::Trees { old, new },
+            // The changes in the file apply to an older snapshot, so only a rollback can be explained.
+            (Incoming::File { .. }, _) if self.is_present => Incoming::Trees { old: Some(base), new: base },
             (incoming, _) => incoming,
         };
         explains(marker, base, start, incoming).await

@@ -1,5 +1,6 @@
 //! An operation that succeeds has left the live directory equal to the snapshot, and a refused one has left no trace.
 
+use std::io::Cursor;
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::task::Poll;
@@ -8,9 +9,13 @@ use std::time::Duration;
 use crate::memory_cluster::{caller, impatient, look_up, mount, mount_under, name};
 use cairn_client::api::Client;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
-use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange};
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode, TimeChange};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::tunables::Tunables;
-use cairn_transfer::{Directory, Error, Options, Progress, SnapshotAdmin, Stage, choose, roll_back, send, send_with};
+use cairn_transfer::{
+    Directory, Error, Options, Progress, Received, SnapshotAdmin, Stage, check_file, choose, receive_file_with,
+    roll_back, send, send_with,
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -26,6 +31,20 @@ async fn run_until<T>(mut work: Pin<&mut impl Future<Output = T>>, mut stops: im
         Poll::Pending => Poll::Pending,
     })
     .await
+}
+
+/// Transfers a snapshot without the consent to overwrite, from its send file if there is one.
+async fn transfer(
+    (source, snapshot, file): (&Directory, &VisibleSnapshot, Option<&[u8]>),
+    to: &Directory,
+    admin: &dyn SnapshotAdmin,
+    progress: &Progress,
+) -> Result<Received, Error> {
+    let options = Options::default();
+    match file {
+        Some(file) => receive_file_with(Cursor::new(file), check_file(file)?, to, admin, &options, progress).await,
+        None => send_with(source, snapshot, to, admin, &options, progress).await,
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,9 +74,7 @@ async fn a_destination_that_has_the_snapshot_is_restored_once() {
 async fn changes_of_others_are_refused_without_a_trace_even_after_an_interruption() {
     let setup = Setup::new(100).await;
     let (Setup { site, source, old, new }, options) = (&setup, Options::default());
-    // The first three changes concern names that the interrupted transfer leaves alone.
-    let cases = [0, 5, 8].map(|kind| (kind, true)).into_iter().chain((0..TAMPERINGS).map(|kind| (kind, false)));
-    for (kind, is_interrupted) in cases {
+    for (kind, is_interrupted) in (0..TAMPERINGS).flat_map(|kind| [(kind, true), (kind, false)]) {
         let copy = site.directory(&format!("/copy-{kind}-{is_interrupted}")).await;
         setup.send(old, &copy, site).await.expect("the base");
         let admin = Disturbed::new(site, RESULT, None, is_interrupted);
@@ -111,6 +128,90 @@ async fn an_interruption_explains_only_the_linked_files_that_the_transfer_had_to
             Ok(_) => assert!(!is_written, "another program's write was rolled back"),
             Err(error) => assert!(is_written && matches!(error, Error::Changed), "{error}"),
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interruption_explains_only_the_states_that_the_transfer_could_have_left() {
+    let Setup { site, source, old, new } = Setup::new(20_000).await;
+    let (user, progress) = (Client::of(site.user.clone()), Progress::default());
+    let (file, none) = (send_file(&source, &new, Some(&old)).await, AttributeChanges::default());
+    let (resize, chmod) = (AttributeChanges { size: Some(50), ..none }, AttributeChanges { mode: Some(0o640), ..none });
+    for (kind, file) in (0..12).flat_map(|kind| [(kind, None), (kind, Some(&file[..]))]) {
+        let (copy, sent) = (site.directory(&format!("/copy-{kind}-{}", file.is_some())).await, (&source, &new, file));
+        send(&source, &old, &copy, &site, &progress).await.expect("the base");
+        transfer(sent, &copy, &Disturbed::new(&site, RESULT, None, true), &progress).await.expect_err("a crash");
+        let top = copy.inode();
+        let changed = look_up(&site.user, top, "changed").await.expect("the old file");
+        let added = look_up(&site.user, top, "added").await.expect("the new file");
+        match kind {
+            // The first two states are those of writes that have arrived in part.
+            0 => drop(site.write(top, "changed", 15, data(2, 20_000).slice(15..20)).await),
+            1 => drop(user.set_attributes(added, resize).await.expect("truncate")),
+            2 => drop(site.write(top, "changed", 12, data(9, 4)).await),
+            3 => drop(site.write(top, "changed", 2, vec![0; 4].into()).await),
+            4 => drop(site.write(top, "changed", 19_000, data(9, 4)).await),
+            5 => drop(site.write(top, "added", 50, data(9, 4)).await),
+            6 => drop(site.write(top, "added", 20_000, vec![0].into()).await),
+            7 => drop(user.set_attributes(changed, resize).await.expect("truncate")),
+            8 => drop(user.set_attributes(added, chmod).await.expect("chmod")),
+            9 => user.set_xattr(added, b"user.a", Some(data(9, 1))).await.expect("setxattr"),
+            10 => site.user.names.unlink(caller(), top, name("changed")).await.expect("unlink"),
+            _ => {
+                site.user.names.unlink(caller(), top, name("added")).await.expect("unlink");
+                user.make_node(top, name("added"), NewNode::Symlink("twin".into()), 0o777).await.expect("symlink");
+            }
+        }
+        match transfer(sent, &copy, &site, &progress).await {
+            Ok(_) => assert!(kind < 2, "change {kind} was rolled back"),
+            Err(error) => assert!(kind >= 2 && matches!(error, Error::Changed), "change {kind}: {error}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_data_of_a_snapshot_that_is_gone_needs_consent() {
+    let Setup { site, source, old, new } = Setup::new(100).await;
+    let (copy, progress) = (site.directory("/copy").await, Progress::default());
+    send(&source, &old, &copy, &site, &progress).await.expect("the base");
+    send(&source, &new, &copy, &Disturbed::new(&site, RESULT, None, true), &progress).await.expect_err("a crash");
+    site.write(source.inode(), "added", 0, data(5, 100)).await;
+    let next = site.snapshot(&source, "next").await;
+    site.cluster.delete_snapshot(new.id).await;
+    let refused = transfer((&source, &next, None), &copy, &site, &progress).await;
+    assert!(matches!(refused, Err(Error::Changed)), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_that_is_interrupted_again_and_again_needs_no_consent() {
+    for (seed, uses_file) in [(5, false), (6, true)] {
+        let site = Site::start().await;
+        let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);
+        let mut changes = RandomChanges { rng: StdRng::seed_from_u64(seed), directories: vec![home.inode()] };
+        changes.make(&site.user, 40).await;
+        let base = site.snapshot(&home, "base").await;
+        send(&home, &base, &vault, &site, &Progress::default()).await.expect("the base");
+        changes.make(&site.user, 40).await;
+        let next = site.snapshot(&home, "next").await;
+        let file = send_file(&home, &next, Some(&base)).await;
+        let sent = (&home, &next, uses_file.then_some(&file[..]));
+        let (mut cut, mut has_resumed) = (1, false);
+        let outcome = loop {
+            let (progress, mut polls) = (Progress::default(), 0);
+            let stops = || {
+                polls += u32::from(matches!(progress.status().stage, Stage::RollingBack | Stage::Copying));
+                has_resumed |= progress.status().stage == Stage::RollingBack;
+                polls > cut
+            };
+            if let Some(outcome) = run_until(pin!(transfer(sent, &vault, &site, &progress)), stops).await {
+                break outcome;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            cut += 1 + cut / 2;
+        };
+        assert!(outcome.is_ok(), "seed {seed}, cut {cut}: {outcome:?}");
+        assert!(has_resumed, "no interruption has left a change");
+        site.walk_live(&vault).await.assert_same(&site.walk(&home, next.id).await, "sent");
     }
 }
 

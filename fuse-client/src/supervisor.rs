@@ -176,10 +176,11 @@ impl Supervisor {
             }
         }
         watchdog.iter().for_each(tokio::task::JoinHandle::abort);
-        let Started::Failed(status) = started else { return Ok(started) };
+        let Started::Failed(_) = started else { return Ok(started) };
         tracing::error!("no successor has taken the mount over; all calls fail until it is mounted again");
         self.give_up(held).await;
-        Ok(Started::Failed(status.max(1)))
+        // A new mount may succeed where a takeover was refused, so the status must not keep systemd from trying.
+        Ok(Started::Failed(1))
     }
 
     /// Makes all calls on a mount fail, and has its buffered changes saved in the recovery directory.

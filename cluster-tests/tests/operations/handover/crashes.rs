@@ -262,7 +262,7 @@ fn calls_fail_if_a_successor_can_never_start() {
     let (_cluster, mut client) = start(&["--supervise"]);
     fs::write(&client.config, "no_such_key = 1").expect("write");
     signal(client.pid(), Signal::KILL);
-    assert_eq!(client.exit_status(), Some(78));
+    assert_eq!(client.exit_status(), Some(1));
     assert!(is_dead(&client.point));
 }
 
@@ -325,7 +325,7 @@ fn buffered_data_is_saved_if_no_successor_can_start() {
     drop(file);
     fs::write(&client.config, "no_such_key = 1").expect("write");
     signal(pid, Signal::KILL);
-    assert_eq!(client.exit_status(), Some(78));
+    assert_eq!(client.exit_status(), Some(1));
     assert!(any_file_contains(&recovery, "bufferedbuffered"));
     assert!(client.log().contains("written data could not be committed and is lost"), "{}", client.log());
 }

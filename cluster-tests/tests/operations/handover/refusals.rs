@@ -140,7 +140,7 @@ fn a_client_of_another_protocol_keeps_its_mount_and_its_buffered_data_is_saved_i
     let _stopped = cluster.freeze("chunk1");
     file.write_all_at("buffered".repeat(20_000).as_bytes(), 6).expect("a buffered write");
     signal(pid, Signal::KILL);
-    assert_eq!(client.exit_status(), Some(78));
+    assert_eq!(client.exit_status(), Some(1));
     assert!(matches!(errno(file.sync_all()), Some(libc::ENOTCONN | libc::ECONNABORTED)));
     assert!(any_file_contains(&recovery, "bufferedbuffered"));
     let log = client.log();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_net::identity::{AccessList, key_id};
 use cairn_net::transport::{Incoming, PeerIdentity};
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::{AccessEntry, NamedKey};
 use cairn_proto::protocol::join_token::TokenSecret;
@@ -79,8 +79,7 @@ async fn renew(
     let list = access_lists::current(context).await?.whole;
     list.admit(shown).map_err(|why| forbidden(format!("cannot renew the certificate: {why}")))?;
     if !list.has_record(&shown.key) {
-        // Renewals are automatic, so this must not end the way back after an upgrade.
-        key_records::record(context, &changing, RequestId::NONE, &list, vec![shown.key.clone()], None).await?;
+        key_records::record(context, &changing, incoming.request, &list, vec![shown.key.clone()], None).await?;
     }
     tracing::info!(
         request = incoming.request.0,

@@ -3,7 +3,6 @@
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::Role;
 use cairn_proto::protocol::metadata::{Mutation, OpenMode};
 
 use super::rules::{FORMAT, format};
@@ -85,8 +84,6 @@ fn is_irreversible(command: &Command) -> bool {
         | Action::RegisterChunkServer(_)
         | Action::RecordDamage { .. }
         | Action::RecordRepaired { .. } => false,
-        // The CSI driver joins whenever one of its pods starts on another node. A client can join again.
-        Action::RecordKeys { keys, token: Some(_), .. } => keys.iter().any(|key| key.role != Role::Mount),
         // A command without a request is background work, which the earlier release repeats after a rollback.
         _ => command.request != RequestId::NONE,
     }
@@ -108,10 +105,7 @@ fn is_part_of_reading(mutation: &Mutation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::{
-        ClusterId, InodeId, KeyId, PartitionId, SessionEpoch, SessionId, SlotId, SnapshotId, TableEpoch, TokenId,
-    };
-    use cairn_proto::protocol::access_list::NamedKey;
+    use cairn_proto::ids::{ClusterId, InodeId, PartitionId, SessionEpoch, SessionId, SlotId, SnapshotId, TableEpoch};
     use cairn_proto::protocol::metadata::Stamp;
 
     use super::*;
@@ -161,14 +155,7 @@ mod tests {
         let open = |mode| mutation(Mutation::Open { inode: InodeId(9), mode, exclusive_lease: false });
         let delete = || Action::DeleteSnapshot { snapshot: SnapshotId(3) };
         let expire = TrashChange::Expire { now: Timestamp::default(), limit: 1, early: None };
-        let record = |roles: &[Role], token| {
-            let keys = roles.iter().map(|role| NamedKey { role: *role, name: "a".into(), key: KeyId(1) }).collect();
-            requested(Action::RecordKeys { base: 0, keys, token })
-        };
         for (command, expected) in [
-            (record(&[Role::Mount], Some(TokenId(1))), WayBack::Open),
-            (record(&[Role::Chunk, Role::Mount], Some(TokenId(1))), WayBack::Closed),
-            (record(&[Role::Mount], None), WayBack::Closed),
             (requested(Action::OpenSessionOf { client: "a".into(), slots: 1, certificate: "a".into() }), WayBack::Open),
             (open(OpenMode::Read), WayBack::Open),
             (open(OpenMode::Write), WayBack::Closed),

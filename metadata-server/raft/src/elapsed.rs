@@ -14,12 +14,15 @@ use parking_lot::Mutex;
 
 use super::state_store::StateStore;
 
-const FILE: &str = "elapsed";
+pub(super) const FILE: &str = "elapsed";
 const VERSION: u8 = 1;
 /// A period continues while the group's time is at most this far from its end. The members' clocks may differ so much.
 const TOLERANCE_NANOS: i128 = 2_000_000_000;
 /// The most periods that are kept.
 const MAX_PERIODS: usize = 256;
+/// Once the periods add up to this, the time before the first one counts too. Every new member begins without a record,
+/// so data that is kept for months might otherwise never expire. No default retention time is longer.
+const PROBATION_NANOS: i128 = 7 * 86_400 * 1_000_000_000;
 /// The pauses between two writes double within these bounds, so that a short run counts too.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(4);
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
@@ -44,29 +47,38 @@ impl Elapsed {
         let read = durable_file::read(&file);
         let periods = read.as_deref().ok().and_then(Periods::decode);
         if periods.is_none() && !read.is_err_and(|error| error.is_not_found()) {
-            tracing::warn!("the file `{FILE}` cannot be read, so the trash and the backups may expire late");
+            tracing::warn!("the file `{FILE}` cannot be read, so data may expire up to a week late");
         }
         let record = Mutex::new((periods.unwrap_or_default(), started + SHORTEST_PAUSE));
         Self { file, machine, group, store, started, record, writing: Mutex::default() }
     }
 
-    /// Extends the record to the present. The members must have compared their clocks.
+    /// Extends the record to the present, and writes it if that is due. Only a task of the group may call this, so that
+    /// no write outlasts the group.
     pub(super) fn update(self: &Arc<Self>) {
-        let (periods, next_write) = &mut *self.record.lock();
-        let earliest = self.store.take_earliest_stamp().map(Timestamp::as_nanos);
-        let (now, at) = (self.group.truth().as_nanos(), self.machine.monotonic());
-        if periods.advance(now, at, earliest) || at >= *next_write {
-            *next_write = at + at.saturating_sub(self.started).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        self.extend();
+        let (at, mut record) = (self.machine.monotonic(), self.record.lock());
+        if at >= record.1 {
+            record.1 = at + at.saturating_sub(self.started).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             let this = self.clone();
             // A slow disk must not delay the comparison of the clocks.
             drop(cairn_runtime::blocking::run(move || this.write()));
         }
     }
 
+    /// Extends the record to the present. The members must have compared their clocks.
+    fn extend(&self) {
+        let (periods, next_write) = &mut *self.record.lock();
+        let earliest = self.store.take_earliest_stamp().map(Timestamp::as_nanos);
+        if periods.advance(self.group.truth().as_nanos(), self.machine.monotonic(), earliest) {
+            *next_write = Duration::ZERO;
+        }
+    }
+
     /// Returns `since` plus the time that has passed after it, but at most the group's time.
-    pub(super) fn steady_time(self: &Arc<Self>, since: Timestamp) -> Timestamp {
-        self.update();
-        let passed = self.record.lock().0.after(since.as_nanos());
+    pub(super) fn steady_time(&self, since: Timestamp) -> Timestamp {
+        self.extend();
+        let passed = self.record.lock().0.age(since.as_nanos());
         Timestamp::from_nanos(since.as_nanos() + passed).min(self.group.truth())
     }
 
@@ -121,6 +133,14 @@ impl Periods {
     /// Returns the length of the periods after a time.
     fn after(&self, since: i128) -> i128 {
         self.list.iter().map(|&(start, end)| (end - start.max(since)).max(0)).sum()
+    }
+
+    /// Returns the age of data from a time.
+    fn age(&self, since: i128) -> i128 {
+        match (self.list.first(), self.after(since)) {
+            (Some(&(start, _)), seen) if seen >= PROBATION_NANOS => seen + (start - since).max(0),
+            (_, seen) => seen,
+        }
     }
 
     /// `{BLAKE3 hash of the rest}{version u8}{list}`, in the encoding of messages.
@@ -190,6 +210,16 @@ mod tests {
         for runs in 1..=2 * MAX_PERIODS as i128 {
             let since = (2 * MAX_PERIODS as i128 + 1 - runs) * 100 * SECOND;
             assert!(periods.after(since) <= runs * 10 * SECOND);
+        }
+    }
+
+    #[test]
+    fn the_time_before_the_record_counts_after_a_week_but_a_step_never_does() {
+        let (start, stepped) = (1000 * SECOND, 100 * PROBATION_NANOS);
+        for (seen, earlier) in [(PROBATION_NANOS - 1, 0), (PROBATION_NANOS, start)] {
+            let list = vec![(start, start + SECOND), (stepped, stepped + seen - SECOND)];
+            let periods = Periods { list, ended: None };
+            assert_eq!([periods.age(0), periods.age(start)], [seen + earlier, seen]);
         }
     }
 

@@ -22,11 +22,12 @@ use crate::disk_space::sizes::measure;
 use crate::node_identity::{self, IDENTITY_FILE};
 use crate::options::GroupError;
 use crate::snapshot_directory::copy_database;
-use crate::{acquaintances, startup, state_store};
+use crate::{acquaintances, elapsed, startup, state_store};
 
 const DIRECTORY: &str = "checkpoint";
 /// What a rollback replaces, besides the identity. A renewed certificate stays.
-const PARTS: [&str; 6] = ["state", "log", "snapshots", state_store::CREATED_FILE, acquaintances::FILE, ACCESS_FILE];
+const PARTS: [&str; 7] =
+    ["state", "log", "snapshots", state_store::CREATED_FILE, acquaintances::FILE, elapsed::FILE, ACCESS_FILE];
 /// A marker file: all members were ready for a rollback, so others may have rolled back already.
 const DECIDED_FILE: &str = "DECIDED";
 /// A marker file: the upgraded metadata is being replaced.

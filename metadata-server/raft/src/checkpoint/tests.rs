@@ -27,6 +27,7 @@ async fn a_checkpoint_is_kept_once_and_restores_every_byte() {
 
     append(data, 1, [Action::no_op()]).await;
     durable_file::write(&data.join(ACCESS_FILE), b"newer").unwrap();
+    durable_file::write(&data.join(elapsed::FILE), b"periods").unwrap();
     keep(data).unwrap();
     assert!(Checkpoint::open(data).unwrap().bytes().is_some_and(|bytes| bytes > 0));
     restore(data).unwrap();

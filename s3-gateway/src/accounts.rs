@@ -113,8 +113,8 @@ pub trait Catalog: Send + Sync + 'static {
     /// Returns the settings of a bucket. They are at least as new as `bucket`.
     async fn settings(&self, bucket: &Bucket) -> Result<Arc<Settings>, ClientError>;
 
-    /// Returns the cluster's time.
-    async fn time(&self) -> Result<Timestamp, ClientError>;
+    /// Returns `since` plus the time that has really passed after it, but at most the cluster's time.
+    async fn steady_time(&self, since: Timestamp) -> Result<Timestamp, ClientError>;
 
     /// Adds an empty directory as a bucket, for the access key with the ID `key`. Fails with `Exists` if the name is in
     /// use. Removing the directory removes the bucket.

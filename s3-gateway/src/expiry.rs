@@ -64,7 +64,7 @@ async fn remove_idle_uploads(files: &Files, catalog: &dyn Catalog, idle: Duratio
         match catalog.buckets().await {
             Ok(buckets) => {
                 for bucket in buckets {
-                    if let Err(error) = expire(files, &bucket, idle).await {
+                    if let Err(error) = expire(files, catalog, &bucket, idle).await {
                         tracing::warn!(bucket = bucket.name, %error, "idle multipart uploads could not be removed");
                     }
                 }
@@ -75,12 +75,14 @@ async fn remove_idle_uploads(files: &Files, catalog: &dyn Catalog, idle: Duratio
     }
 }
 
-async fn expire(files: &Files, bucket: &Bucket, idle: Duration) -> Result<()> {
+async fn expire(files: &Files, catalog: &dyn Catalog, bucket: &Bucket, idle: Duration) -> Result<()> {
     let Some(root) = directory_of(files, bucket).await? else { return Ok(()) };
     let open = OpenBucket { files: files.clone(), root };
     let (mut all, mut outcome) = (uploads::all_below(&open).await?, Ok(()));
     while let Some(upload) = all.try_next().await? {
-        if upload.directory.mtime.plus(idle) < Timestamp::from_system(SystemTime::now()) {
+        let (changed, now) = (upload.directory.mtime, Timestamp::from_system(SystemTime::now()));
+        // This machine's clock only saves the request for most uploads.
+        if changed.plus(idle) < now && changed.plus(idle) < catalog.steady_time(changed).await? {
             tracing::info!(bucket = bucket.name, key = upload.key, id = upload.id, "removing an idle multipart upload");
             // An upload that cannot be removed must not keep the later ones.
             outcome = outcome.and(upload.remove(files).await);

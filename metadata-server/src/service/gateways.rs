@@ -44,7 +44,10 @@ pub(super) async fn serve(
         }
         GatewayRequest::Settings { directory } => {
             let settings = Box::new(catalog::settings_within(&*view, &grant, directory).map_err(broken)?);
-            return Ok(Ok(GatewayReply::Settings { settings, now: context.group.clock().now() }));
+            return Ok(Ok(GatewayReply::Settings(settings)));
+        }
+        GatewayRequest::SteadyTime { since } => {
+            return Ok(Ok(GatewayReply::SteadyTime(context.group.steady_time(since).await)));
         }
         GatewayRequest::LastMove { directory, path } => {
             let time = read_state(move || catalog::last_move(&*view, &grant, directory, &path)).await?;

@@ -15,9 +15,7 @@ use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::catalog::{
-    self as wire, BucketCreation, BucketSettings, GatewayRequest, LifecycleRules, SettingsRevision,
-};
+use cairn_proto::protocol::catalog::{self as wire, BucketCreation, GatewayRequest, LifecycleRules, SettingsRevision};
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names::S3_CATALOG_FETCHES;
 use parking_lot::RwLock;
@@ -156,11 +154,6 @@ impl ClusterCatalog {
         }
         Ok(())
     }
-
-    async fn fetch_settings(&self, directory: InodeId) -> Result<(BucketSettings, Timestamp), ClientError> {
-        let request = typed!(GatewayRequest::Settings { directory });
-        Ok(request.expected.of(self.source.ask(request.message).await?)?)
-    }
 }
 
 fn key_entry((key, creation): (wire::AccessKey, BucketCreation)) -> (String, Arc<AccessKey>) {
@@ -218,12 +211,14 @@ impl Catalog for ClusterCatalog {
             return Ok(known.clone());
         }
         // Concurrent requests each ask the leader. If they took turns, their timeouts would add up in an outage.
-        let (fetched, _) = self.fetch_settings(bucket.directory).await?;
+        let request = typed!(GatewayRequest::Settings { directory: bucket.directory });
+        let fetched = request.expected.of(self.source.ask(request.message).await?)?;
         Ok(cell.get_or_init(|| Arc::new(fetched.into())).clone())
     }
 
-    async fn time(&self) -> Result<Timestamp, ClientError> {
-        self.fetch_settings(InodeId::ROOT).await.map(|(_, now)| now)
+    async fn steady_time(&self, since: Timestamp) -> Result<Timestamp, ClientError> {
+        let request = typed!(GatewayRequest::SteadyTime { since });
+        Ok(request.expected.of(self.source.ask(request.message).await?)?)
     }
 
     async fn add_bucket(&self, name: &str, directory: InodeId, key: &str) -> Result<(), ClientError> {

@@ -1,7 +1,7 @@
 //! How old the copy of the catalog may be, and how often the leader is asked.
 
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::catalog::{Credentials, GatewayReply, KeyUser};
+use cairn_proto::protocol::catalog::{BucketSettings, Credentials, GatewayReply, KeyUser};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
@@ -122,7 +122,7 @@ impl Source for Configured {
             let user = KeyUser { uid: 1, gid: 1, groups: Vec::new(), read_only: true };
             let reads = wire::AnonymousReads { user, prefixes: vec![String::new(); revision as usize], may_list: true };
             let settings = Box::new(BucketSettings { anonymous: Some(reads), ..BucketSettings::default() });
-            return Ok(GatewayReply::Settings { settings, now });
+            return Ok(GatewayReply::Settings(settings));
         }
         let bucket = wire::Bucket { name: "b".into(), directory: InodeId(5), created: now };
         let buckets = vec![(bucket, (revision > 0).then_some((revision, now)))];

@@ -62,7 +62,7 @@ struct Pass<'a> {
     lifecycle: &'a Lifecycle,
     rules: &'a [Rule],
     open: OpenBucket,
-    /// The start of the pass, in seconds since 1970.
+    /// The start of the pass by this machine's clock, in seconds since 1970. It only selects the candidates.
     now: i64,
 }
 
@@ -104,7 +104,7 @@ async fn run(
     if open.root.inode != bucket.directory {
         return Ok(());
     }
-    let now = catalog.time().await?.min(Timestamp::from_system(SystemTime::now())).seconds;
+    let now = Timestamp::from_system(SystemTime::now()).seconds;
     let pass = Pass { catalog, bucket, lifecycle, rules, open, now };
     for prefix in prefixes(rules) {
         if let Err(failure) = pass.expire_objects(prefix, tally).await {
@@ -125,6 +125,11 @@ impl Pass<'_> {
         let is_same = |now: &Lifecycle| std::ptr::eq(now, self.lifecycle) || now == self.lifecycle;
         Ok(settings.lifecycle.as_deref().is_some_and(is_same)
             && self.catalog.known_key(&self.lifecycle.key).await?.is_some())
+    }
+
+    /// Returns whether the time of an expiry has really come, counting from `since`. A clock may have jumped ahead.
+    async fn has_come(&self, time: i64, since: Timestamp) -> Result<bool> {
+        Ok(time <= self.catalog.steady_time(since).await?.seconds)
     }
 
     /// Opens the bucket again, because it may have been moved, or the key may have lost access to it during the pass.
@@ -184,7 +189,13 @@ impl Pass<'_> {
         if due(last_change(&file)).is_none() {
             return Ok(false);
         }
-        let Some((_, rule)) = due(age::start(&open, &path, &file).await?) else { return Ok(false) };
+        let start = age::start(&open, &path, &file).await?;
+        let Some((time, rule)) = due(start) else { return Ok(false) };
+        // A date also applies to new objects, whose timestamps may come from a wrong clock.
+        let since = rule.date.and(self.bucket.revision).map_or(start, |(_, configured)| configured);
+        if !self.has_come(time, since).await? {
+            return Ok(false);
+        }
         require_removal(files, directory, &file).await?;
         // The leader's response was about the key, which may have passed to another file in the meantime.
         let parent = open.follow(&path.parents).await?.end_of(&path.parents).map(|parent| parent.inode);
@@ -206,8 +217,11 @@ impl Pass<'_> {
         let (mut all, before) = (uploads::all(&self.open).await?, tally.deleted);
         while let Some(upload) = all.try_next().await? {
             let expiry = |rule: &Rule| rule.upload_expiry(&upload.key, upload.directory.btime, self.lifecycle.day_s);
-            let due = self.rules.iter().find(|rule| expiry(rule).is_some_and(|time| time <= self.now));
-            if let Some(rule) = due {
+            let first = self.rules.iter().filter_map(|rule| Some((expiry(rule)?, rule))).min_by_key(|(time, _)| *time);
+            if let Some((time, rule)) = first
+                && time <= self.now
+                && self.has_come(time, upload.directory.btime).await?
+            {
                 tally.add(&upload.key, self.expire_upload(&upload, rule).await);
             }
         }

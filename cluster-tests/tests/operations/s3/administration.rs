@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::thread::{scope, sleep};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use cairn_cluster_tests::harness::{
     DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, free_address, http, own_loopback, program, said,
@@ -236,6 +236,29 @@ fn anonymous_reads_and_expiry_obey_the_grant_and_expiry_is_counted() {
     cluster.administer(&["grant", "add", "gateway1", "--no-squash-root"]);
     wait_until("the expiry", BOUND, || cluster.counter("gateway1", S3_EXPIRED, r#"kind="object""#) == 1.0);
     assert!(!file.exists());
+}
+
+/// A gateway sees the same after the clocks have jumped ahead.
+#[test]
+fn an_upload_is_not_idle_merely_because_its_timestamp_is_old() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let s3 = cluster.start_s3();
+    let [place, empty] = ["first", "second"].map(|bucket| {
+        s3.key.request(s3.address, "PUT", &format!("/{bucket}"), "").success();
+        cluster.mount(1).join(bucket).join(".cairn-uploads")
+    });
+    let head = s3.key.head("POST", "/first/k?uploads", 0).replace("uploads?", "uploads&");
+    let mut connection = S3Connection::open(s3.address);
+    connection.send(&format!("{head}\r\n"));
+    connection.response().success();
+    let upload = fs::read_dir(place).expect("opendir").next().expect("an upload").expect("readdir").path();
+    fs::File::open(&upload).and_then(|directory| directory.set_modified(UNIX_EPOCH)).expect("futimens");
+    fs::create_dir(&empty).expect("mkdir");
+
+    // A gateway examines the buckets at its start, in the order of their names, and removes such an empty directory.
+    let _gateway = cluster.another_gateway(&[]);
+    wait_until("the examination of the buckets", BOUND, || !empty.try_exists().expect("stat"));
+    assert!(upload.exists());
 }
 
 #[test]

@@ -223,14 +223,21 @@ pub enum GatewayRequest {
         /// The names that lead from there to the file.
         path: Vec<Name>,
     },
+    /// Returns a timestamp plus the time that has really passed after it, but at most the cluster's time. Expiry goes
+    /// by the result, so that a clock that jumps ahead deletes nothing early.
+    SteadyTime {
+        /// The timestamp.
+        since: Timestamp,
+    },
 }
 
 crate::requests! {
     GatewayRequest => GatewayReply;
     FetchAll -> (Option<KeyList>, Option<BucketList>): { WholeCatalog { keys, buckets } => (keys, buckets) }
-    Settings -> (BucketSettings, Timestamp): { Settings { settings, now } => (*settings, now) }
+    Settings -> BucketSettings: { Settings(settings) => *settings }
     CreateBucket | SetLifecycle -> (): { Done => () }
     LastMove -> Option<Timestamp>: { LastMove(time) => time }
+    SteadyTime -> Timestamp: { SteadyTime(time) => time }
 }
 
 /// The response to a [`GatewayRequest`].
@@ -246,15 +253,12 @@ pub enum GatewayReply {
         /// The buckets within the gateway's grant, sorted by name.
         buckets: Option<BucketList>,
     },
-    /// The settings of a bucket.
-    Settings {
-        /// The settings, which are empty if there is no such bucket.
-        settings: Box<BucketSettings>,
-        /// The cluster's time. Expiry goes by it, so that a gateway with a wrong clock deletes nothing early.
-        now: Timestamp,
-    },
+    /// The settings of a bucket, which are empty if there is no such bucket.
+    Settings(Box<BucketSettings>),
     /// The time, or `None` if the file has not moved with a directory.
     LastMove(Option<Timestamp>),
+    /// The time that decides whether something has expired.
+    SteadyTime(Timestamp),
 }
 
 /// A request from an administrator. Paths are slash-separated, and start at the root of the file system.

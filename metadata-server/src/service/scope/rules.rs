@@ -54,9 +54,10 @@ impl Check<'_> {
             MetadataRequest::Manage { .. } => self.ensure_writable(),
             // The same holds for the right of a gateway. The state machine checks where a bucket's directory is.
             MetadataRequest::Gateway { request, .. } => match request {
-                GatewayRequest::FetchAll { .. } | GatewayRequest::Settings { .. } | GatewayRequest::LastMove { .. } => {
-                    Ok(())
-                }
+                GatewayRequest::FetchAll { .. }
+                | GatewayRequest::Settings { .. }
+                | GatewayRequest::LastMove { .. }
+                | GatewayRequest::SteadyTime { .. } => Ok(()),
                 GatewayRequest::CreateBucket { .. } | GatewayRequest::SetLifecycle { .. } => self.ensure_writable(),
             },
             MetadataRequest::Restore { request, .. } => {

@@ -1,5 +1,4 @@
 //! QUIC settings, tuned for data center networks and the loopback interface rather than the internet.
-//! `docs/design/transport.md` lists the values and the measurements that justify them.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -29,7 +29,7 @@ impl Metadata {
 
     /// Returns whether a copy can leave an inode in this state while it takes the inode through these versions.
     /// `is_new` means that the copy has created it. The modification time can be any, because each write sets it.
-    pub(crate) fn is_on_the_way(&self, versions: &[&Self], is_new: bool) -> bool {
+    pub(crate) fn is_on_the_way(&self, versions: &[Self], is_new: bool) -> bool {
         let is_private = is_new && self.uid == 0 && (self.mode & 0o077 == 0 || self.kind == NodeKind::Symlink);
         // A write can remove the setuid and setgid bits.
         let has_rights = versions.iter().any(|one| {

@@ -90,38 +90,45 @@ async fn read_equal(old: &Cursor<'_>, new: &Cursor<'_>, page: Vec<(Piece, Piece)
     }))
 }
 
-/// Returns whether each byte in a range of the first file is the byte that one of the other files has there. A piece is
-/// read only if none of them stores it in the same way.
-pub(crate) async fn is_mixture(mut files: Vec<Cursor<'_>>, mut rest: Range<u64>) -> Result<bool> {
+/// Returns whether each byte in these ascending ranges of the first file is the byte that one of the other files has
+/// there. A piece is read only if none of them stores it in the same way.
+pub(crate) async fn is_mixture(files: &mut [Cursor<'_>], ranges: Vec<Range<u64>>) -> Result<bool> {
     // For each file, the pieces that must be read.
-    let (mut page, mut bytes) = (Vec::from_iter(files.iter().map(|_| Vec::<Piece>::new())), 0);
-    while !rest.is_empty() {
-        let (mut range, mut pieces) = (rest.clone(), Vec::new());
-        for file in &mut files {
-            range = file.piece(range).await?.range;
-        }
-        for file in &mut files {
-            pieces.push(file.piece(range.clone()).await?);
-        }
-        rest.start = range.end;
-        let own = &pieces[0];
-        if pieces[1..].iter().all(|other| !have_same_source(own, other) && (has_data(own) || has_data(other))) {
-            bytes += range.end - range.start;
-            page.iter_mut().zip(pieces).for_each(|(unread, piece)| unread.push(piece));
-        }
-        if is_full_page(page[0].len(), bytes) || rest.is_empty() {
-            let mut read = Vec::new();
-            for (file, unread) in files.iter().zip(&page) {
-                read.push(file.read(unread).await?);
+    let (mut page, mut bytes) = (Vec::<Vec<Piece>>::new(), 0);
+    page.resize_with(files.len(), Vec::new);
+    for mut rest in ranges {
+        while !rest.is_empty() {
+            let (mut range, mut pieces) = (rest.clone(), Vec::new());
+            for file in files.iter_mut() {
+                range = file.piece(range).await?.range;
             }
-            if !page[0].iter().enumerate().all(|(index, piece)| is_mixed_piece(&read, index, &piece.range)) {
-                return Ok(false);
+            for file in files.iter_mut() {
+                pieces.push(file.piece(range.clone()).await?);
             }
-            page.iter_mut().for_each(Vec::clear);
-            bytes = 0;
+            rest.start = range.end;
+            let own = &pieces[0];
+            if pieces[1..].iter().all(|other| !have_same_source(own, other) && (has_data(own) || has_data(other))) {
+                bytes += range.end - range.start;
+                page.iter_mut().zip(pieces).for_each(|(unread, piece)| unread.push(piece));
+            }
+            if is_full_page(page[0].len(), bytes) {
+                if !read_mixed(files, &page).await? {
+                    return Ok(false);
+                }
+                page.iter_mut().for_each(Vec::clear);
+                bytes = 0;
+            }
         }
     }
-    Ok(true)
+    read_mixed(files, &page).await
+}
+
+async fn read_mixed(files: &[Cursor<'_>], page: &[Vec<Piece>]) -> Result<bool> {
+    let mut read = Vec::new();
+    for (file, pieces) in files.iter().zip(page) {
+        read.push(file.read(pieces).await?);
+    }
+    Ok(page[0].iter().enumerate().all(|(index, piece)| is_mixed_piece(&read, index, &piece.range)))
 }
 
 /// `read` has the bytes of each piece of each file.

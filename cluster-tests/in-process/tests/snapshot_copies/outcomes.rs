@@ -137,8 +137,11 @@ async fn an_interruption_explains_only_the_states_that_the_transfer_could_have_l
     let (user, progress) = (Client::of(site.user.clone()), Progress::default());
     let (file, none) = (send_file(&source, &new, Some(&old)).await, AttributeChanges::default());
     let (resize, chmod) = (AttributeChanges { size: Some(50), ..none }, AttributeChanges { mode: Some(0o640), ..none });
-    for (kind, file) in (0..12).flat_map(|kind| [(kind, None), (kind, Some(&file[..]))]) {
-        let (copy, sent) = (site.directory(&format!("/copy-{kind}-{}", file.is_some())).await, (&source, &new, file));
+    // With pages of one range, the data before and after the last write of a send file are compared separately.
+    let ways = [(None, 512), (Some(&file[..]), 512), (Some(&file[..]), 1)];
+    for (number, (kind, (file, copy_page_ranges))) in (0..12).flat_map(|kind| ways.map(|way| (kind, way))).enumerate() {
+        Tunables { copy_page_ranges, ..Tunables::PRODUCTION }.install();
+        let (copy, sent) = (site.directory(&format!("/copy-{number}")).await, (&source, &new, file));
         send(&source, &old, &copy, &site, &progress).await.expect("the base");
         transfer(sent, &copy, &Disturbed::new(&site, RESULT, None, true), &progress).await.expect_err("a crash");
         let top = copy.inode();
@@ -184,7 +187,9 @@ async fn the_data_of_a_snapshot_that_is_gone_needs_consent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_is_interrupted_again_and_again_needs_no_consent() {
-    for (seed, uses_file) in [(5, false), (6, true)] {
+    // With small pages, a send file has each file in several parts.
+    for (seed, uses_file, copy_page_ranges) in [(5, false, 512), (6, true, 512), (7, true, 1)] {
+        Tunables { copy_page_ranges, ..Tunables::PRODUCTION }.install();
         let site = Site::start().await;
         let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);
         let mut changes = RandomChanges { rng: StdRng::seed_from_u64(seed), directories: vec![home.inode()] };

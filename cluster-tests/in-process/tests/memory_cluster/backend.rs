@@ -126,7 +126,9 @@ impl Backend for MemoryBackend {
         let range = covering_groups(block_bytes, offset, length).expect("a range within the block");
         self.cluster.gets.fetch_add(1, Ordering::SeqCst);
         self.cluster.got_bytes.fetch_add((range.end - range.start).into(), Ordering::SeqCst);
-        let proof = block_tree::proof(&BlockTree::of(&bytes).groups, block_bytes, &range).into();
+        let mut trees = self.cluster.trees.lock();
+        let tree = trees.entry(block).or_insert_with(|| BlockTree::of(&bytes));
+        let proof = block_tree::proof(&tree.groups, block_bytes, &range).into();
         Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize), proof })
     }
 

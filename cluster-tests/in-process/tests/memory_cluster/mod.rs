@@ -22,6 +22,7 @@ use bytes::Bytes;
 use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
 use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::BlockTree;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId, SnapshotUuid};
 use cairn_proto::limits::SESSION_TIMEOUT;
@@ -47,6 +48,8 @@ pub struct MemoryCluster {
     server: MetadataServer,
     traffic: Traffic,
     blocks: Mutex<HashMap<BlockId, Bytes>>,
+    /// The trees of the blocks that have been read, so that a small read does not hash its whole block again.
+    trees: Mutex<HashMap<BlockId, BlockTree>>,
     /// So many puts fail as if no quorum answered.
     pub failing_puts: AtomicU32,
     /// So many puts are refused for good.
@@ -128,6 +131,7 @@ impl MemoryCluster {
             server: MetadataServer::start(timeout).await,
             traffic: Traffic::default(),
             blocks: Mutex::default(),
+            trees: Mutex::default(),
             failing_puts: AtomicU32::new(0),
             refused_puts: AtomicU32::new(0),
             disks_are_full: AtomicBool::new(false),

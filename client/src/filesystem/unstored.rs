@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
 use cairn_runtime::boxed;
 
 use super::Caller;
@@ -64,6 +65,21 @@ impl UnstoredChanges {
     pub async fn sync_all(&self, caller: Caller, directory: (InodeId, u64)) -> Option<Result<(), ClientError>> {
         self.shared.returned_pages.calls().ended().await;
         self.writeback.sync_open_directory(caller, Some(directory)).await
+    }
+
+    /// Stores all of them for sync(2) or syncfs(2), and then [checks for losses](Self::check_losses). Returns `None` if
+    /// the session has ended.
+    #[boxed]
+    pub(crate) async fn sync_mount(&self, caller: Caller) -> Option<Result<(), ClientError>> {
+        self.shared.returned_pages.calls().ended().await;
+        let result = self.writeback.sync_all(caller.request).await;
+        (!self.shared.backend.has_session_ended()).then(|| result.and(self.check_losses(caller)))
+    }
+
+    /// Fails if the caller's fsync of any directory would report a loss. The loss stays unreported, because the kernel
+    /// sends the same request for syncfs(2) and for sync(2), and discards the result of the latter.
+    pub(crate) fn check_losses(&self, caller: Caller) -> Result<(), ClientError> {
+        if self.shared.files.losses.concerns_mount(caller.user()) { Err(FsError::Io.into()) } else { Ok(()) }
     }
 
     /// Returns what a successor must store or save. `operations` are those of the log, which the caller has stopped.

@@ -12,10 +12,12 @@ use tokio::time::Instant;
 
 use super::serving::{Serving, Subject};
 use crate::calls::context::{Context, Deadline, check_deadline, timed_out};
+use crate::calls::detached_call::{keep, run_detached};
 use crate::calls::order::Late;
 use crate::cluster::ClientError;
 use crate::filesystem::gate::{Access, Need};
 use crate::filesystem::kernel_writes::KernelWrite;
+use crate::filesystem::shutdown::STORE_TIMEOUT;
 use crate::filesystem::writeback::SyncScope;
 use crate::filesystem::{Caller, Filesystem};
 
@@ -201,6 +203,24 @@ impl Admission {
         loop {
             let core = self.core().await?;
             if let Some(result) = core.unstored.sync_file(request, &*core.handles.handle(handle)?, wanted).await {
+                return result;
+            }
+        }
+    }
+
+    /// Implements sync(2) and syncfs(2). The whole machine's `sync` and its shutdown wait for this request. It therefore
+    /// needs no cluster if nothing is unstored, and always fails after [`STORE_TIMEOUT`] without progress.
+    pub async fn sync_mount(self, caller: Caller) -> Result<(), ClientError> {
+        let core = self.current();
+        if !core.unstored.has_any() {
+            return core.unstored.check_losses(caller);
+        }
+        run_detached(core.bound().of(STORE_TIMEOUT), "syncfs", self.store_mount(caller), keep).await
+    }
+
+    async fn store_mount(self, caller: Caller) -> Result<(), ClientError> {
+        loop {
+            if let Some(result) = self.core().await?.unstored.sync_mount(caller).await {
                 return result;
             }
         }

@@ -147,8 +147,17 @@ impl UnreportedLosses {
             directory.iter().flat_map(|&(inode, it)| [Subject::Directory(inode), Subject::DirectoryHandle(it)]);
         let has_own = of_directory.filter(|subject| self.barriers.take(*subject, user)).count() > 0;
         let is_affected = self.barriers.take(Subject::Mount, user);
-        let may_take = is_affected || user == Some(0) || self.barriers.users_of(Subject::Mount).is_empty();
+        let may_take = is_affected || self.learns_of_every_loss(user);
         (may_take && self.take_inode(WHOLE_MOUNT)) || is_affected || has_own
+    }
+
+    /// Returns whether a user's fsync of any directory would report a loss.
+    pub(crate) fn concerns_mount(&self, user: Option<u32>) -> bool {
+        self.barriers.stops(Subject::Mount, user) || (self.learns_of_every_loss(user) && self.has(WHOLE_MOUNT))
+    }
+
+    fn learns_of_every_loss(&self, user: Option<u32>) -> bool {
+        user == Some(0) || self.barriers.users_of(Subject::Mount).is_empty()
     }
 
     /// Ends all losses, as if every user had acknowledged them. Open handles are not affected.

@@ -354,6 +354,6 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             if !adapter.abilities.makes_unnamed => reply.error(Errno::ENOSYS),
             else adapter.make_unnamed(adapter.creating(call, owner, umask), parent, mode, flags, reply);
-        syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing, else reply.error(Errno::ENOSYS);
+        syncfs(ino: INodeNo, reply: ReplyEmpty) needs Need::Nothing;
     }
 }

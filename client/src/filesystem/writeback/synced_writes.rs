@@ -78,7 +78,7 @@ impl Writeback {
         self.delegations.store_log_of(handle.file().inode).await
     }
 
-    /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
+    /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because most kernels do not
     /// forward sync(2) to the client. Fails once after any loss of the caller on this mount.
     #[boxed]
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
@@ -158,7 +158,7 @@ impl Writeback {
     }
 
     /// Puts all of this client's pending changes on stable storage.
-    async fn sync_all(&self, request: RequestId) -> Result<(), ClientError> {
+    pub(crate) async fn sync_all(&self, request: RequestId) -> Result<(), ClientError> {
         let files = self.shared.files.dirty_files();
         self.store_log_after(files.iter().map(|file| self.sync_file(request, file, SyncScope::Everything))).await
     }

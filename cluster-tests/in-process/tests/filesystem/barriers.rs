@@ -11,6 +11,7 @@ use cairn_proto::protocol::metadata::NewNode;
 
 use super::absence_support::{ABSENCES, Absence, Client, Scene};
 use super::handover_support::{REQUEST, RecordingKernel, is_stale, lock, mapped_write, slow_write};
+use super::syncfs::syncfs;
 use crate::memory_cluster::{caller, name, read_write, sync, until};
 
 const AFFECTED: u32 = 1000;
@@ -80,6 +81,24 @@ async fn a_lost_name_stops_its_user_in_its_directory_until_that_user_has_synced_
             [syncs(&core, AFFECTED, staging, Some(handle)).await, syncs(&core, AFFECTED, staging, Some(handle)).await];
         assert_eq!(own, [false, true], "{absence:?}: each handle that was open reports the loss");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn syncfs_fails_after_a_loss_and_leaves_it_for_an_fsync() {
+    let mut scene = Scene::lazy().await;
+    let (staging, _, unaffected) = lose_names(&mut scene, Absence::Expiry).await;
+    let core = scene.client.core();
+    for (uid, succeeds) in [(0, false), (AFFECTED, false), (BYSTANDER, true)] {
+        mkdir(&core, BYSTANDER, unaffected, &uid.to_string()).await;
+        // The first call has something to store, and the second has not.
+        for _ in 0..2 {
+            assert_eq!(syncfs(core.clone(), user(uid)).await.is_ok(), succeeds, "user {uid}");
+            assert!(!core.unstored.has_any());
+        }
+    }
+    assert!(core.has_unreported_losses() && !admits(&core, AFFECTED, Need::Change(staging)).await);
+    assert!(!syncs(&core, AFFECTED, staging, None).await);
+    syncfs(core, user(AFFECTED)).await.expect("the loss is reported");
 }
 
 #[tokio::test(start_paused = true)]

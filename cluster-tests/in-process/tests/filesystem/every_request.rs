@@ -17,7 +17,7 @@ use crate::memory_cluster::{
 
 const INTERRUPT: u32 = 36;
 const OWNER: u32 = 7;
-/// These need no cluster, and never wait.
+/// These need no cluster, and never wait. `syncfs` does so only for unstored changes, with a timeout of its own.
 const IMMEDIATE: [&str; 7] = ["forget", "release", "releasedir", "access", "bmap", "poll", "syncfs"];
 
 /// The name of a request's handler, and the request's operation, inode and body.

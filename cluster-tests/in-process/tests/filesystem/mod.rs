@@ -51,6 +51,7 @@ mod stops;
 mod streaming_writers;
 mod succession;
 mod sync_after_burst;
+mod syncfs;
 mod timed_out_changes;
 mod timed_out_pages;
 mod turns;

@@ -35,25 +35,33 @@ pub struct Kernel {
     answers: Arc<Answers>,
     unique: AtomicU64,
     session: Option<JoinHandle<std::io::Result<()>>>,
+    /// The answer to INIT, which is a `struct fuse_init_out`.
+    pub agreed: Vec<u8>,
 }
 
 impl Kernel {
     /// Mounts a file system whose requests run on the current runtime. One thread reads them.
     pub fn mount(filesystem: Arc<Filesystem>) -> Self {
+        Self::mount_with_protocol(filesystem, 44)
+    }
+
+    /// Works like [`Self::mount`] with this minor version of the FUSE protocol.
+    pub fn mount_with_protocol(filesystem: Arc<Filesystem>, minor: u32) -> Self {
         let (ours, theirs) = UnixDatagram::pair().expect("a pair of sockets");
         let socket = Arc::new(ours);
         let (answers, reading) = (Arc::<Answers>::default(), socket.clone());
         let come = answers.clone();
         std::thread::spawn(move || take_answers(&reading, &come));
-        let kernel = Self { socket, answers, unique: AtomicU64::new(1), session: None };
+        let kernel = Self { socket, answers, unique: AtomicU64::new(1), session: None, agreed: Vec::new() };
         // Major and minor version, read-ahead, all capabilities.
-        let words = [7, 44, 1 << 20, u32::MAX, u32::MAX].into_iter().chain([0; 11]);
+        let words = [7, minor, 1 << 20, u32::MAX, u32::MAX].into_iter().chain([0; 11]);
         let hello = kernel.send(INIT, 0, &words.flat_map(u32::to_ne_bytes).collect::<Vec<_>>());
         let adapter = Guarded::new(FuseAdapter::new(filesystem, tokio::runtime::Handle::current()));
         let session = Session::from_fd(adapter, OwnedFd::from(theirs), SessionACL::All, Config::default());
         let session = session.expect("a handshake");
-        assert_eq!(kernel.answer(hello).expect("an answer to INIT").0, 0);
-        Self { session: Some(std::thread::spawn(move || session.run())), ..kernel }
+        let (error, agreed) = kernel.answer(hello).expect("an answer to INIT");
+        assert_eq!(error, 0);
+        Self { session: Some(std::thread::spawn(move || session.run())), agreed, ..kernel }
     }
 
     /// Sends a request about an inode; answers its number. The caller is root, in no process that can be seen.

@@ -155,6 +155,12 @@ impl FuseAdapter {
         self.run(call.on_runtime(), work, respond, drop);
     }
 
+    pub(crate) fn syncfs(&self, call: Call, _ino: INodeNo, reply: ReplyEmpty) {
+        let caller = call.caller;
+        let work = move |admission: Admission| admission.sync_mount(caller);
+        self.run(call.on_runtime(), work, move |result| reply_empty(reply, result), drop);
+    }
+
     pub(crate) fn statfs(&self, mut call: Call, ino: INodeNo, reply: ReplyStatfs) {
         let Call { begun, caller, thread: pid, .. } = call;
         let (of, guard) = (reported_inode(inode(ino)), self.unmount_guard.clone());

@@ -45,12 +45,13 @@ const WANTED: [InitFlags; 9] = [
 ];
 
 /// The other capabilities that the client uses if the kernel has them, or that the fuser library requests automatically.
-const OTHERS: [InitFlags; 8] = [
+const OTHERS: [InitFlags; 9] = [
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_SETXATTR_EXT,
     InitFlags::FUSE_HAS_EXPIRE_ONLY,
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_HAS_RESEND,
+    InitFlags::FUSE_HAS_SYNCFS,
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_BIG_WRITES,
     InitFlags::FUSE_MAX_PAGES,
@@ -162,6 +163,11 @@ impl Abilities {
         if may_ignore_invalid_names(&rustix::system::uname().release().to_string_lossy(), config.kernel_abi().1) {
             tracing::info!("the kernel will not cache directory entries, because it may ignore their invalidation");
             used.remove(InitFlags::FUSE_HAS_EXPIRE_ONLY);
+        }
+        // The kernel offers this only to a server with CAP_SYS_ADMIN on the host.
+        if minor < 47 || config.add_capabilities(InitFlags::FUSE_HAS_SYNCFS).is_err() {
+            tracing::info!("the kernel does not pass sync(2) and syncfs(2) to this mount; use `sync DIRECTORY`");
+            used.remove(InitFlags::FUSE_HAS_SYNCFS);
         }
         let agreed = config.capabilities() & used;
         let abilities = Self {

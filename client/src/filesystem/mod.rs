@@ -35,6 +35,7 @@ mod returned_pages;
 mod router;
 pub mod session_recovery;
 mod shared;
+mod shared_memory;
 pub mod shutdown;
 mod space_wait;
 pub mod stops;
@@ -78,6 +79,7 @@ use self::recalls::Recalls;
 use self::registrations::Registrations;
 use self::router::Router;
 use self::shared::Shared;
+use self::shared_memory::SharedMemory;
 use self::stops::Stops;
 use self::unstored::UnstoredChanges;
 use self::updates::Updates;
@@ -189,13 +191,14 @@ impl Filesystem {
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
         let carried_flush = CarriedFlush::new(&shared, &delegations, &writeback);
-        let locks = Locks::new(&shared, &delegations, &router, &registrations, &carried_flush);
+        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
+        let shared_memory = SharedMemory::new(&shared, &router, &reader);
+        let locks = Locks::new(&shared, &delegations, &router, &registrations, &carried_flush, &shared_memory);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let gate = Gate::new(&shared, &router, &lookups, &handles);
         let stops = Stops::new(&shared, &handles);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback, &locks);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
-        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let mapped_pages = MappedPages::new(&shared, &cache, &blocks, &reader, &writer);
@@ -363,6 +366,18 @@ impl Filesystem {
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         self.locks.lock_waiting(request, &self.locking_handle(handle)?, lock, interrupted).await
+    }
+
+    /// Works like [`Self::lock`] for the write lock with which LMDB opens its lock table. While another mount uses the
+    /// file as such a table, the call waits, until `interrupted` completes.
+    pub async fn lock_table(
+        &self,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        self.locks.lock_table(request, &self.locking_handle(handle)?, lock, interrupted).await
     }
 
     fn locking_handle(&self, number: u64) -> Result<LockingHandle, ClientError> {

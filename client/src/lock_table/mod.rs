@@ -206,6 +206,11 @@ impl LockTable {
         self.files.lock().get(&inode).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
+    /// Returns whether a lock of another owner on this client conflicts with a request.
+    pub(crate) fn blocks(&self, lock: &LockRequest) -> bool {
+        self.locking_handles(lock.inode, None, |held| held.blocks(OWN_SESSION, lock)).is_some()
+    }
+
     /// Records that an open file has been released. Returns the owners that acquired their locks only through that open
     /// file.
     pub fn handle_is_gone(&self, inode: InodeId, handle: u64) -> Vec<LockOwner> {

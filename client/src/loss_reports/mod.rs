@@ -78,8 +78,8 @@ pub(crate) async fn warn_of_shared_mapping(backend: &dyn Backend, inode: InodeId
         path = %manifest::path(&Place { inode, below: Vec::new() }, &known),
         %inode,
         "this client writes a file through a shared mapping while another client changes it too. A mapping is not shared \
-         memory between clients. Programs that store into different bytes, such as rows of an array, are safe. Others, \
-         such as SQLite in WAL mode, lose data and must run on one mount"
+         memory between clients. Programs that store into different bytes, such as rows of an array, are safe. Those that \
+         keep locks or indexes in the mapping lose data and must run on one mount"
     );
 }
 

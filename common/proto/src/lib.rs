@@ -28,6 +28,7 @@ pub mod posix_acl;
 pub mod printable;
 pub mod protocol;
 pub mod rooted_ids;
+pub mod shared_memory;
 pub mod spread;
 pub mod storage_class;
 pub mod table_changes;

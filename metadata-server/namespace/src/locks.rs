@@ -5,11 +5,17 @@ use std::ops::ControlFlow;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
+use cairn_proto::shared_memory;
 
+use super::ancestry;
 use super::keys::{self, KeyFields, Table, VOLUME};
+use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{self, Lock};
 use crate::storage::{ReadView, StorageError};
+
+/// The number of a file's hard links whose names are examined. Any further link may have the name of shared memory.
+const LINKS_MAX: usize = 64;
 
 /// Returns all locks on a file, grouped by owner.
 pub fn held(view: &dyn ReadView, inode: InodeId) -> Result<Vec<HeldLock>, StorageError> {
@@ -29,6 +35,45 @@ pub fn in_effect(
         locks.extend(silent.into_iter().map(any_lock_of));
     }
     Ok(locks)
+}
+
+/// Works like [`in_effect`] for one request. If it announces shared memory, the locks of other sessions on its bytes count
+/// as write locks.
+pub fn faced_by(view: &dyn ReadView, session: SessionId, lock: &LockRequest) -> Result<Vec<HeldLock>, StorageError> {
+    let mut held = in_effect(view, lock.inode, Some(session))?;
+    exclude_other_mounts(view, session, lock, &mut held)?;
+    Ok(held)
+}
+
+/// Turns the locks of other sessions into write locks if a request announces shared memory on their bytes, and returns
+/// whether it has done so. The locks of one session alone cost no read.
+fn exclude_other_mounts(
+    view: &dyn ReadView,
+    session: SessionId,
+    lock: &LockRequest,
+    held: &mut [HeldLock],
+) -> Result<bool, StorageError> {
+    let Some(bytes) = shared_memory::guarded_bytes(lock) else { return Ok(false) };
+    let is_rival = |other: &HeldLock| {
+        other.session != session && other.owner.kind.meets(lock.owner.kind) && other.range.overlaps(bytes)
+    };
+    if !held.iter().any(is_rival) || !Rule::SharedMemory.holds_in(view)? || !is_announced(view, lock.inode, bytes)? {
+        return Ok(false);
+    }
+    held.iter_mut().filter(|other| is_rival(other)).for_each(|other| other.write = true);
+    Ok(true)
+}
+
+/// Returns whether a lock on these bytes announces shared memory under any name of the file.
+fn is_announced(view: &dyn ReadView, id: InodeId, bytes: LockRange) -> Result<bool, StorageError> {
+    let size = read::inode(view, id)?.map_or(0, |inode| inode.size);
+    for (number, (parent, cookie)) in ancestry::entries_of(view, id, LINKS_MAX + 1)?.into_iter().enumerate() {
+        let name = if number < LINKS_MAX { Some(ancestry::name_at(view, parent, cookie)?) } else { None };
+        if shared_memory::is_announced(bytes, name.as_deref(), size) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn any_lock_of(session: SessionId) -> HeldLock {
@@ -65,13 +110,15 @@ pub fn all(view: &dyn ReadView, limit: usize) -> Result<Vec<(InodeId, HeldLock)>
 }
 
 /// Returns the lock with the lowest start offset among those that conflict with a session's lock request. It is a
-/// retained lock only if no other one conflicts.
+/// retained lock only if no other one conflicts. Another session's lock on shared memory is reported as a write lock of
+/// [`LockOwner::OTHER_MOUNT`]. SQLite would take a read lock as proof that the memory is initialized.
 pub(crate) fn conflicting_lock(
     view: &dyn ReadView,
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<Option<HeldLock>, StorageError> {
     let mut held = in_effect(view, lock.inode, Some(session))?;
+    let is_shared_memory = exclude_other_mounts(view, session, lock, &mut held)?;
     if lock.owner == LockOwner::UNKNOWN {
         // The client wants to grant locks locally. The claim of an expired session would not learn of those locks.
         let claims = read::claims_of_others(view, Some(session), lock.inode)?;
@@ -83,7 +130,11 @@ pub(crate) fn conflicting_lock(
     Ok(held
         .into_iter()
         .filter(|other| other.blocks(session, lock))
-        .min_by_key(|other| (other.owner.is_retained(), other.range.start)))
+        .min_by_key(|other| (other.owner.is_retained(), other.range.start))
+        .map(|other| match is_shared_memory && other.session != session {
+            true => HeldLock { owner: LockOwner::OTHER_MOUNT, ..other },
+            false => other,
+        }))
 }
 
 fn scan(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<Vec<HeldLock>, StorageError> {

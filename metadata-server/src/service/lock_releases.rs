@@ -147,7 +147,7 @@ pub(super) async fn await_retained(
 
 /// Returns the locks of other sessions that conflict with `lock`.
 fn conflicting(context: &Context, session: SessionId, lock: &LockRequest) -> Result<Vec<HeldLock>, ServiceError> {
-    let mut held = locks::in_effect(&*context.group.view(), lock.inode, Some(session)).map_err(broken)?;
+    let mut held = locks::faced_by(&*context.group.view(), session, lock).map_err(broken)?;
     held.retain(|held| held.session != session && held.blocks(session, lock));
     Ok(held)
 }

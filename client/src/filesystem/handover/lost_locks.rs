@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::stops::{FileFate, MAX_FATES, MAX_STOP_PROCESSES, StopKind};
+use cairn_proto::shared_memory::LMDB_TABLE;
 
 use crate::cluster::ClientError;
 use crate::filesystem::Filesystem;
@@ -55,7 +56,8 @@ pub(crate) async fn record(
         };
         for (&handle, &user) in locks.handles.iter().filter_map(|number| users.get_key_value(number)) {
             holders.entry(inode).or_default().insert(user);
-            for &(range, _, pid) in locks.spans.iter().filter(|(_, write, _)| *write) {
+            // A writer of LMDB holds only a read lock, which stands for the mutex in the lock table.
+            for &(range, _, pid) in locks.spans.iter().filter(|(range, write, _)| *write || *range == LMDB_TABLE) {
                 let subject = Subject::Lock(LostLock { inode, owner, handle, range, pid });
                 barriers.raise([Barrier { subject, user }]);
                 let report = reports.entry((true, user, cause)).or_default();

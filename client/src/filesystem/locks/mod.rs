@@ -13,8 +13,8 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::lock_spans::{self, LockSpan};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
-use cairn_proto::typed;
+use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::shared_memory::{SQLITE_WAL_READERS, is_on};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -25,6 +25,7 @@ use super::delegations::Delegations;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
+use super::shared_memory::SharedMemory;
 use super::turns::begin_call;
 use crate::backend::unexpected;
 use crate::calls::detached_call::run_detached;
@@ -41,6 +42,8 @@ const POLL_DURATION: Duration = Duration::from_millis(1000);
 /// A signal interrupts an attempt only after this time. A shorter attempt counts as not having waited, so a process that
 /// receives frequent signals still gets a free lock.
 const INTERRUPTIBLE_AFTER: Duration = Duration::from_secs(1);
+/// The interval at which the opener of a lock table checks whether another process on this mount has it.
+const JOIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +84,7 @@ component! {
         router: Arc<Router>,
         registrations: Arc<Registrations>,
         flush: Arc<CarriedFlush>,
+        memory: Arc<SharedMemory>,
     } with {
         /// Each attempt, and each request that ends a wait in the leader's queue, has a receiver of this channel.
         leaving: watch::Sender<()> = watch::Sender::new(()),
@@ -122,6 +126,52 @@ impl Locks {
         result
     }
 
+    /// Works like [`Self::lock`], but waits while another mount uses the file as shared memory. LMDB takes a refusal to
+    /// mean that a running process has initialized the lock table. It would then use whatever the other mount has left
+    /// there, even after a crash.
+    pub(super) async fn lock_table(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: &LockingHandle,
+        lock: LockRequest,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        tokio::pin!(interrupted);
+        loop {
+            if let Some(locked) = self.try_lock_until(request, handle, lock, Attempt::Once, &mut interrupted).await? {
+                return Ok(locked);
+            }
+            if self.shared.locks.blocks(&lock) {
+                return Err(FsError::Locked.into());
+            }
+            let conflict = tokio::select! {
+                biased;
+                conflict = self.memory.ask_for_conflict(request, lock) => conflict?,
+                () = &mut interrupted => return Ok(Locked::Interrupted),
+            };
+            match conflict {
+                Some((held, _)) if held.owner == LockOwner::OTHER_MOUNT => break,
+                Some(_) => return Err(FsError::Locked.into()),
+                None => {}
+            }
+        }
+        let is_used_here = async {
+            while !self.shared.locks.blocks(&lock) {
+                tokio::time::sleep(JOIN_INTERVAL).await;
+            }
+        };
+        let mut joins = false;
+        let ended = async {
+            tokio::select! {
+                biased;
+                () = is_used_here => joins = true,
+                () = &mut interrupted => {}
+            }
+        };
+        let locked = Box::pin(self.lock_waiting(request, handle, lock, ended)).await?;
+        if joins && locked == Locked::Interrupted { Err(FsError::Locked.into()) } else { Ok(locked) }
+    }
+
     /// Ends a wait in the leader's queue. A lock that the cluster grants does that too.
     fn leave_queue(&self, request: RequestId, ticket: u64) {
         let (backend, leaving) = (self.shared.backend.clone(), self.leaving.subscribe());
@@ -148,8 +198,12 @@ impl Locks {
     ) -> Result<Locked, ClientError> {
         tokio::pin!(interrupted);
         loop {
+            let poll = async {
+                self.memory.refuse_to_join(request, lock).await?;
+                self.shared.backend.metadata().await_lock(request, ticket, lock, POLL_DURATION).await
+            };
             let turn = tokio::select! {
-                turn = self.shared.backend.metadata().await_lock(request, ticket, lock, POLL_DURATION) => turn?,
+                turn = poll => turn?,
                 () = &mut interrupted => return Ok(Locked::Interrupted),
             };
             match turn {
@@ -178,10 +232,11 @@ impl Locks {
     ) -> Result<Option<Locked>, ClientError> {
         let given_up = async {
             tokio::time::sleep(INTERRUPTIBLE_AFTER).await;
-            // A downgrade is not given up, because another reader could prevent the restoration of the write lock.
+            // A downgrade is given up only after the call timeout, because another reader could prevent the restoration
+            // of the write lock.
             let owned = self.shared.locks.find(lock.inode, lock.owner);
             if owned.is_some_and(|owned| !lock.write && owned.holds_any(lock.range)) {
-                std::future::pending::<()>().await;
+                self.shared.bound().wait(std::future::pending::<()>()).await;
             }
             interrupted.await;
         };
@@ -192,8 +247,8 @@ impl Locks {
         }
     }
 
-    /// Makes one attempt, which returns within the call timeout. A lock that is granted after the caller has stopped
-    /// waiting is released again. So is a lock whose handle has had a loss by the time of the grant.
+    /// Makes one attempt, which returns within the call timeout on a soft mount. A lock that is granted after the caller
+    /// has stopped waiting is released again. So is a lock whose handle has had a loss by the time of the grant.
     async fn try_lock(
         self: &Arc<Self>,
         request: RequestId,
@@ -232,7 +287,9 @@ impl Locks {
                 returning.leave_queue(request, attempt.ticket());
             }
         };
-        let given = run_detached(self.shared.bound(), "lock", call, undo_lock).await?;
+        // A hard mount does not give an attempt up, because a downgrade cannot always be undone.
+        let bound = self.shared.bound().lifted_if(self.shared.settings.is_hard);
+        let given = run_detached(bound, "lock", call, undo_lock).await?;
         Ok(given.is_some())
     }
 
@@ -326,6 +383,8 @@ impl Locks {
             }
             return Ok(is_given);
         }
+        let lock =
+            if attempt == Attempt::Once { self.memory.mark_wal_reader(request, owned, lock).await } else { lock };
         let result = self.lock_in_cluster(request, owned, handle, lock, attempt.ticket()).await;
         owned.cluster_has_answered();
         result
@@ -356,6 +415,9 @@ impl Locks {
             MutationResult::LockRefused => {
                 if lock.owner.kind == LockKind::Flock {
                     owned.gone(LockRange::WHOLE);
+                }
+                if is_on(&lock, SQLITE_WAL_READERS) && !self.shared.locks.blocks(&lock) {
+                    self.memory.warn_of_other_mount(request, lock.inode);
                 }
                 Ok(false)
             }
@@ -470,9 +532,7 @@ impl Locks {
     ) -> Result<Option<(HeldLock, bool)>, ClientError> {
         self.finish_releases(request, lock.inode, None, |held| held.blocks(OWN_SESSION, &lock)).await;
         self.report_locks(request, lock.inode).await?;
-        let session = self.shared.backend.session();
-        let held = self.router.ask(request, typed!(Query::LockInTheWay { session, lock })).await?;
-        Ok(held.map(|held| (held, held.session == session)))
+        self.memory.ask_for_conflict(request, lock).await
     }
 
     /// Returns whether an application on this client holds or is requesting a lock on the file.

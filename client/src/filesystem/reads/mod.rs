@@ -180,7 +180,7 @@ impl Reader {
 
     /// Reads without counting as an application's access. Also returns the state that the result is based on.
     #[boxed]
-    async fn read_file(
+    pub(super) async fn read_file(
         &self,
         request: RequestId,
         file: &FileState,

@@ -44,6 +44,7 @@ mod removed_directories;
 mod repeated_calls;
 mod replay_rules;
 mod shared_database;
+mod shared_memory;
 mod slow_kernel;
 mod slow_reads;
 mod small_files;

@@ -5,6 +5,7 @@ mod ends;
 mod failures;
 mod kinds;
 mod request_timeout;
+mod shared_memory;
 mod unseen;
 mod waits;
 

@@ -15,7 +15,7 @@ pub enum LockKind {
     /// A flock(2) lock. It belongs to an open file description and covers the whole file.
     Flock,
     /// A lock whose system call is unknown. It conflicts with locks of all kinds. Outside old Raft logs, only
-    /// [`LockOwner::UNKNOWN`] and [`LockOwner::RETAINED`] have this kind.
+    /// the constants of [`LockOwner`] have this kind.
     Unseen,
 }
 
@@ -47,6 +47,9 @@ impl LockOwner {
     /// application's changes. Such a lock conflicts only with the locks of other sessions. It
     /// [keeps its kind](Self::retained), and an unlock for this owner applies to all kinds.
     pub const RETAINED: Self = Self::retained(LockKind::Unseen);
+    /// The leader responds with this owner if another session has a lock on a file that the requester would use as
+    /// [shared memory](crate::shared_memory). No stored lock has it.
+    pub const OTHER_MOUNT: Self = Self { kind: LockKind::Unseen, id: u64::MAX - 2 };
 
     /// Returns the owner of a session's retained locks of one kind.
     pub const fn retained(kind: LockKind) -> Self {

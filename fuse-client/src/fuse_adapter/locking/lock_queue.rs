@@ -2,6 +2,7 @@
 //! time, so a handover cannot wait for it. The handover suspends the wait instead, and the successor begins it again
 //! and responds to the kernel's original request.
 
+use std::collections::HashSet;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::OwnedFd;
@@ -44,6 +45,8 @@ pub(crate) struct WaitingLock {
     pub(crate) unique: u64,
     pub(crate) asked: KernelLockRequest,
     pub(crate) write: bool,
+    /// Whether this is an F_SETLK that may open a lock table of LMDB. It waits only for another mount's use of the table.
+    pub(crate) opens_table: bool,
 }
 
 /// The waiting lock requests of one mount.
@@ -54,6 +57,8 @@ pub(crate) struct LockQueue {
     device: OnceLock<OwnedFd>,
     is_suspended: watch::Sender<bool>,
     suspended: Mutex<Vec<WaitingLock>>,
+    /// The handles whose last request to open a lock table has timed out.
+    timed_out: Mutex<HashSet<u64>>,
     interrupts: Arc<Interrupts>,
     longest_wait: Option<Duration>,
     /// Whether another process has served the mount before.
@@ -75,8 +80,8 @@ impl LockQueue {
         interrupts: Arc<Interrupts>,
         longest_wait: Option<Duration>,
     ) -> Self {
-        let (device, is_suspended, suspended, is_adopted) = Default::default();
-        Self { serving, in_flight, device, is_suspended, suspended, interrupts, longest_wait, is_adopted }
+        let (device, is_suspended, suspended, timed_out, is_adopted) = Default::default();
+        Self { serving, in_flight, device, is_suspended, suspended, timed_out, interrupts, longest_wait, is_adopted }
     }
 
     /// Sets the descriptor from which the requests are read.
@@ -114,6 +119,9 @@ impl LockQueue {
             return self.set_aside(waiting);
         }
         let result = end.and_then(|end| if end == End::Granted { Ok(()) } else { Err(Errno::EINTR) });
+        if waiting.opens_table && result == Err(Errno::ETIMEDOUT) {
+            self.timed_out.lock().insert(waiting.asked.handle);
+        }
         if let Some(reply) = reply {
             reply_empty(reply, result);
         } else if let Err(error) = self.respond(waiting.unique, result) {
@@ -121,11 +129,17 @@ impl LockQueue {
         }
     }
 
+    /// Returns once that a handle's request to open a lock table has timed out. LMDB takes any error for a refusal, and
+    /// goes on with a read lock. That must fail too, because nobody may have initialized the table.
+    pub(crate) fn take_timeout(&self, handle: u64) -> bool {
+        self.timed_out.lock().remove(&handle)
+    }
+
     /// Waits for the lock until `ended` completes.
     async fn lock(
         admission: &Admission,
         request: RequestId,
-        WaitingLock { asked, write, .. }: WaitingLock,
+        WaitingLock { asked, write, opens_table, .. }: WaitingLock,
         ended: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         let mut ended = pin!(ended);
@@ -136,7 +150,11 @@ impl LockQueue {
                 () = &mut ended => return Ok(Locked::Interrupted),
             };
             let lock = asked.lock(&filesystem, write)?;
-            let result = filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await;
+            let result = if opens_table {
+                Box::pin(filesystem.lock_table(request, asked.handle, lock, &mut ended)).await
+            } else {
+                filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await
+            };
             // The recovery releases a lock that the cluster may have granted, so the wait can begin again.
             if matches!(result, Err(ClientError::SessionEnded { .. })) && filesystem.has_lost_its_session() {
                 continue;

@@ -1,6 +1,8 @@
 //! Handles the requests that acquire, release and test locks.
 
 use cairn_client::lifecycle::request::Wait;
+use cairn_proto::protocol::locks::LockKind;
+use cairn_proto::shared_memory::LMDB_TABLE;
 use fuser::{Errno, LockType, ReplyEmpty, ReplyLock};
 
 use super::lock_queue::WaitingLock;
@@ -19,9 +21,16 @@ impl FuseAdapter {
             LockType::Unlock => return self.unlock(call, asked, reply),
         };
         let request = call.caller.request;
-        if call.request.wait == Wait::ForLock {
-            call.operation = "setlkw";
-            let (waiting, queue) = (WaitingLock { unique: call.unique, asked, write }, self.lock_queue.clone());
+        let is_blocking = call.request.wait == Wait::ForLock;
+        let is_on_table = asked.owner.kind == LockKind::Posix && asked.range == LMDB_TABLE;
+        if is_on_table && self.lock_queue.take_timeout(asked.handle) && is_blocking && !write {
+            return reply.error(Errno::ETIMEDOUT);
+        }
+        if is_blocking || (is_on_table && write) {
+            call.operation = if is_blocking { "setlkw" } else { "setlk" };
+            call.request.wait = Wait::ForLock;
+            let waiting = WaitingLock { unique: call.unique, asked, write, opens_table: !is_blocking };
+            let queue = self.lock_queue.clone();
             let answering = queue.clone();
             let respond = move |result| answering.answer(waiting, result, Some(reply));
             return self.run(call, move |admission| queue.wait(admission, request, waiting), respond, drop);

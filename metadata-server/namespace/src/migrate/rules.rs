@@ -81,6 +81,8 @@ pub(crate) enum Rule {
     BoundedInodeNumbers,
     /// A new session does not cancel a rewrite of defragmentation, because every client finds data that has moved.
     UncheckedClients,
+    /// A lock that announces shared memory conflicts with the read locks of other sessions too.
+    SharedMemory,
 }
 
 impl Rule {
@@ -110,7 +112,7 @@ impl Rule {
             | Self::FormerNames
             | Self::ExactLocks
             | Self::UnscannedClasses => 9,
-            Self::BoundedInodeNumbers | Self::UncheckedClients => 10,
+            Self::BoundedInodeNumbers | Self::SharedMemory | Self::UncheckedClients => 10,
         }
     }
 

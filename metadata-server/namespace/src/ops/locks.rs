@@ -41,7 +41,7 @@ pub(super) fn set(
         // The lease must therefore be recalled first.
         return Err(Fault::OutsideFence(vec![lock.inode]));
     }
-    let held = locks::in_effect(state.view(), lock.inode, Some(session))?;
+    let held = locks::faced_by(state.view(), session, lock)?;
     let own = spans_of(&held, session, lock.owner);
     let wanted = lock_spans::replace(&own, lock.range, Some((lock.write, lock.pid)));
     if wanted == own {

@@ -49,6 +49,7 @@ mod random_steps;
 mod readdir;
 mod restores;
 mod returning_time;
+mod shared_memory;
 mod snapshot_costs;
 mod snapshots;
 mod stamps;

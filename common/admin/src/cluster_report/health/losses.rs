@@ -38,7 +38,7 @@ pub(super) fn add_mappings(report: &Report, findings: &mut Vec<Finding>) {
     let (files, clients) = (some_of(&paths), some_of(&clients));
     let text = format!("{clients} wrote {files} through a shared mapping, in turn with another client.");
     let action = "programs that store into different bytes, such as rows of an array, are safe; those that need shared \
-                  memory, such as SQLite in WAL mode, lose data and must run on one mount";
+                  memory lose data and must run on one mount";
     findings.push(Finding::new("mapping-shared", Severity::Notice, paths, text, action));
 }
 

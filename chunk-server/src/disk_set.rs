@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use cairn_net::short_circuit::{BlockLocator, Record};
 use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DiskId, DiskUuid};
+use cairn_proto::protocol::chunk_control::Seal;
 use cairn_proto::protocol::plan::DiskPlace;
 use cairn_runtime::mount_table;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::block_store::disk::Disk;
@@ -34,6 +36,10 @@ pub struct DiskSlot {
     /// Whether the server will reopen the disk promptly if the disk fails. Such a failure is not reported to the
     /// leader.
     returns: AtomicBool,
+    /// The seal that the disk had at the start of the server.
+    pub(crate) found_seal: Option<Seal>,
+    /// The number that the leader has given to the present opening of the disk, once it knows of that opening.
+    pub(crate) opening: Mutex<Option<u64>>,
 }
 
 /// The state of a disk. The disk's directory stays locked in all states. The field `directory` is `None` in tests, and
@@ -58,6 +64,8 @@ pub struct DiskSet {
     numbers: RwLock<HashMap<DiskId, usize>>,
     /// Notified each time an attempt to open a disk finishes.
     opened: watch::Sender<()>,
+    /// The time in the last response of a leader.
+    pub(crate) heard: Mutex<Timestamp>,
 }
 
 impl DiskSet {
@@ -69,7 +77,7 @@ impl DiskSet {
     }
 
     fn of_slots(slots: Vec<DiskSlot>) -> Self {
-        Self { slots, numbers: RwLock::default(), opened: watch::Sender::new(()) }
+        Self { slots, numbers: RwLock::default(), opened: watch::Sender::new(()), heard: Mutex::default() }
     }
 
     /// Creates a set in which no disk is open yet. Also returns the state of each disk's directory, which the caller
@@ -101,6 +109,8 @@ impl DiskSet {
             place: Default::default(),
             state: SlotState::Open { store, directory: None }.into(),
             returns: AtomicBool::new(false),
+            found_seal: None,
+            opening: Mutex::default(),
         };
         Self::of_slots(stores.into_iter().map(slot).collect())
     }
@@ -146,14 +156,18 @@ impl DiskSet {
         places.map(|(disk, (directory, device))| DiskPlace { disk, directory, device }).collect()
     }
 
-    /// Flushes the indexes, so that the next start has little to scan. All puts must have finished.
+    /// Flushes the indexes and seals the disks, so that the next start has little to scan and needs no check. The
+    /// server must acknowledge no more puts.
     pub fn close(&self) {
-        for store in self.slots.iter().filter_map(DiskSlot::store).filter(|store| store.failure().is_none()) {
-            if let Err(error) = store.flush_index() {
-                tracing::warn!(
+        let heard = *self.heard.lock();
+        for slot in &self.slots {
+            let Some(store) = slot.store().filter(|store| store.failure().is_none()) else { continue };
+            match store.flush_index() {
+                Ok(()) => slot.seal(heard),
+                Err(error) => tracing::warn!(
                     disk = %store.uuid(), %error,
                     "cannot make the index durable; the next start will have to scan more data"
-                );
+                ),
             }
         }
     }
@@ -185,8 +199,26 @@ impl DiskSlot {
             // by capacity.
             capacity_bytes = options.capacity(space.total_bytes);
         }
-        let opening = SlotState::Opening(Instant::now()).into();
-        (Self { uuid, capacity_bytes, place, state: opening, returns: AtomicBool::new(false) }, state)
+        let slot = Self {
+            uuid,
+            capacity_bytes,
+            place,
+            state: SlotState::Opening(Instant::now()).into(),
+            returns: AtomicBool::new(false),
+            found_seal: if let DiskState::Present(directory) = &state { directory.seal() } else { None },
+            opening: Mutex::default(),
+        };
+        (slot, state)
+    }
+
+    fn seal(&self, heard: Timestamp) {
+        let Some(opening) = *self.opening.lock() else { return };
+        let state = self.state.read();
+        if let SlotState::Open { directory: Some(directory), .. } = &*state
+            && let Err(error) = directory.write_seal(self.uuid, Seal { opening, heard })
+        {
+            tracing::info!(disk = %self.uuid, %error, "cannot seal a disk; it will be checked after the next start");
+        }
     }
 
     fn open(&self, found: DiskState, options: StoreOptions, progress: &Progress) {
@@ -220,6 +252,7 @@ impl DiskSlot {
             other => return *self.state.write() = other,
         };
         tracing::info!(disk = %self.uuid, "reopening a failed disk");
+        *self.opening.lock() = None;
         self.open(DiskState::Present(directory), options, &Progress::default());
     }
 
@@ -245,6 +278,11 @@ impl DiskSlot {
             SlotState::Open { store, .. } => store.failure().is_some() && self.returns.load(Ordering::Relaxed),
             SlotState::Failed { .. } => false,
         }
+    }
+
+    /// Returns whether the disk is open, but the leader does not know yet that it was reopened.
+    pub(crate) fn is_unannounced(&self) -> bool {
+        self.store().is_some() && self.opening.lock().is_none()
     }
 
     /// Returns whether the disk is being opened.

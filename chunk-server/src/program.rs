@@ -26,6 +26,7 @@ use crate::disk_set::{DiskSet, DiskSlot};
 use crate::identity::{DataDirectory, DirectoryError};
 use crate::opening::Opening;
 use crate::reopening;
+use crate::report::{MetadataLeader, format_request};
 use crate::server::{ChunkServer, ServerSettings};
 
 /// The number of threads for blocking work that remain if all disks hang.
@@ -87,29 +88,31 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let unlocked = locked_storage::wait(|| DataDirectory::check_unlocked(&data, &disk_directories));
     let Some(()) = stop.unless_received(unlocked).await else { return Ok(()) };
     let renewed = config.data()?.join(RENEWED);
-    let identity = Identity::load_renewed(&config.identity, &renewed)?;
-    identity.watch(Arc::new(cairn_proto::clock::SystemClock));
-    let peer = identity.peer();
-    anyhow::ensure!(
-        peer.role == Role::Chunk && peer.name == config.name,
-        Misconfigured(format!(
-            "the certificate is for {} {}, not for chunk {}: issue a certificate for this server with `cairnctl`",
-            peer.role.as_str(),
-            peer.name,
-            config.name
-        ))
-    );
+    let mut identity = load_identity(&config)?;
     // Wait until the machine has the configured addresses, because the network may be set up after this process has
     // started.
     let addresses = listen_address::wait_for(config.listen, config.metrics);
     let Some(()) = stop.unless_received(addresses).await.transpose()? else { return Ok(()) };
-    let mut directory = DataDirectory::open(&data, &disk_directories, peer.cluster, &config.name)?;
+    let (mut metrics, mut early_watchdog) = (None, None);
+    if DataDirectory::is_empty(&data, &disk_directories)? {
+        metrics = serve_metrics(&config).await?;
+        if let Some(metrics) = &metrics {
+            metrics.health().not_ready("the data directory is empty, and the cluster has not agreed to format it");
+        }
+        let leader = MetadataLeader::new(Arc::new(QuicTransport::new(&identity)?), config.metadata.clone().into())?;
+        let usable = format_request::wait(&leader, config.listen()?, &data, &disk_directories);
+        let Some(watchdog) = stop.unless_received(usable).await.transpose()? else { return Ok(()) };
+        early_watchdog = watchdog;
+        // A volume that has been mounted meanwhile may have a renewed certificate.
+        identity = load_identity(&config)?;
+    }
+    identity.watch(Arc::new(cairn_proto::clock::SystemClock));
+    let mut directory = DataDirectory::open(&data, &disk_directories, identity.peer().cluster, &config.name)?;
     // Start the HTTP endpoint before the disks are opened. Opening them can take hours, and the server must respond to
     // health checks meanwhile.
-    let metrics = match config.metrics {
-        Some(address) => Some(telemetry::serve_metrics(address).await?),
-        None => None,
-    };
+    if metrics.is_none() {
+        metrics = serve_metrics(&config).await?;
+    }
     let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
     health.not_ready("the disks are being opened");
     index_database::provide_threads(disk_directories.len()).context("cannot start threads")?;
@@ -141,6 +144,9 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     );
     let server = ChunkServer::start(&identity, transport, disks.clone(), settings)?;
     service_notify::ready();
+    if let Some(watchdog) = early_watchdog {
+        watchdog.abort();
+    }
     let readiness = server.readiness();
     health.ready_if(move || std::future::ready(readiness()));
     let watching = cairn_runtime::task::spawn(watch(disks.clone(), health.clone()));
@@ -159,6 +165,26 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     cairn_runtime::blocking::run(move || disks.close()).await.context("cannot close the disks")?;
     tracing::info!("stopped");
     Ok(())
+}
+
+fn load_identity(config: &NodeConfig) -> anyhow::Result<Identity> {
+    let identity = Identity::load_renewed(&config.identity, &config.data()?.join(RENEWED))?;
+    let peer = identity.peer();
+    anyhow::ensure!(
+        peer.role == Role::Chunk && peer.name == config.name,
+        Misconfigured(format!(
+            "the certificate is for {} {}, not for chunk {}: issue a certificate for this server with `cairnctl`",
+            peer.role.as_str(),
+            peer.name,
+            config.name
+        ))
+    );
+    Ok(identity)
+}
+
+async fn serve_metrics(config: &NodeConfig) -> anyhow::Result<Option<telemetry::MetricsServer>> {
+    let Some(address) = config.metrics else { return Ok(None) };
+    Ok(Some(telemetry::serve_metrics(address).await?))
 }
 
 /// Updates the liveness probes whenever a disk is opened or reopened. Both `/healthz` and the service manager rely on

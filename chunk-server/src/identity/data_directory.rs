@@ -58,6 +58,15 @@ impl DataDirectory {
         })
     }
 
+    /// Returns whether [`Self::open`] would format the data directory, and changes nothing. Fails if the directory is
+    /// empty although a disk contains blocks.
+    pub fn is_empty(data: &Path, disks: &[PathBuf]) -> Result<bool, DirectoryError> {
+        if IdentityFile::read(&data.join(IDENTITY_FILE))?.is_some() {
+            return Ok(false);
+        }
+        Self::check_no_blocks(data, disks).map(|()| true)
+    }
+
     /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. Formats the
     /// data directory if it is empty. Also formats every disk directory that is new in the configuration.
     pub fn open(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<Self, DirectoryError> {
@@ -127,12 +136,17 @@ impl DataDirectory {
         std::mem::take(&mut self.disks)
     }
 
-    fn fresh(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<IdentityFile, DirectoryError> {
+    fn check_no_blocks(data: &Path, disks: &[PathBuf]) -> Result<(), DirectoryError> {
         for disk in disks {
             if holds_segments(disk)? {
                 return Err(DirectoryError::Orphaned { disk: disk.clone(), data: data.to_path_buf() });
             }
         }
+        Ok(())
+    }
+
+    fn fresh(data: &Path, disks: &[PathBuf], cluster: ClusterId, name: &str) -> Result<IdentityFile, DirectoryError> {
+        Self::check_no_blocks(data, disks)?;
         let incarnation = Incarnation::random();
         tracing::info!(data = %data.display(), %incarnation, "formatting an empty data directory");
         Ok(IdentityFile { cluster, name: name.to_owned(), incarnation, disks: Vec::new() })

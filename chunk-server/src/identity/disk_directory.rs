@@ -1,9 +1,12 @@
-//! A disk directory (`DiskDirectory`), which contains `disk.toml` with the disk's UUID, `segments/`, `index/` and a lock
-//! file.
+//! A disk directory (`DiskDirectory`), which contains `disk.toml` with the disk's UUID, `segments/`, `index/`, a lock
+//! file, and the file `seal` from the last clean stop. That file has one line with three numbers: the opening, and the
+//! seconds and nanoseconds of the time.
 
 use std::path::{Path, PathBuf};
 
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{ClusterId, DiskUuid, Incarnation};
+use cairn_proto::protocol::chunk_control::Seal;
 use cairn_runtime::durable_file;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +14,7 @@ use super::DirectoryError;
 use super::lock::DirectoryLock;
 
 const VERSION: u32 = 1;
+const SEAL_FILE: &str = "seal";
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -62,6 +66,24 @@ impl DiskDirectory {
         Ok(directory)
     }
 
+    /// Returns the seal of the last clean stop. Without a readable one, the leader checks the disk.
+    pub(crate) fn seal(&self) -> Option<Seal> {
+        let text = durable_file::read_to_string(&self.path.join(SEAL_FILE)).ok()?;
+        let mut fields = text.split_whitespace();
+        let opening = fields.next()?.parse().ok()?;
+        let heard = Timestamp { seconds: fields.next()?.parse().ok()?, nanos: fields.next()?.parse().ok()? };
+        Some(Seal { opening, heard })
+    }
+
+    /// Writes the seal of the disk `uuid`, unless its volume has gone from the directory.
+    pub(crate) fn write_seal(&self, uuid: DiskUuid, Seal { opening, heard }: Seal) -> Result<(), DirectoryError> {
+        if identity_of(&self.path)?.is_some_and(|found| found.uuid == uuid) {
+            let text = format!("{opening} {} {}\n", heard.seconds, heard.nanos);
+            durable_file::write(&self.path.join(SEAL_FILE), text.as_bytes())?;
+        }
+        Ok(())
+    }
+
     /// Returns the directory of the segments.
     pub fn segments(&self) -> PathBuf {
         self.path.join("segments")
@@ -102,5 +124,26 @@ pub(super) fn holds_segments(path: &Path) -> Result<bool, DirectoryError> {
         Ok(mut entries) => Ok(entries.next().is_some()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(DirectoryError::Io { action: "list", path: segments, error }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seal_is_read_back_and_never_written_below_an_empty_mount_point() {
+        let (root, uuid) = (tempfile::tempdir().unwrap(), DiskUuid(1));
+        let path = root.path().join("disk");
+        let identity = DiskIdentity { uuid, cluster: ClusterId::random(), incarnation: Incarnation::random() };
+        let directory = DiskDirectory::format(&path, &identity).unwrap();
+        assert_eq!(directory.seal(), None);
+        let seal = Seal { opening: u64::MAX, heard: Timestamp { seconds: 7, nanos: 8 } };
+        directory.write_seal(uuid, seal).unwrap();
+        assert_eq!(directory.seal(), Some(seal));
+        std::fs::rename(&path, root.path().join("unmounted")).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        directory.write_seal(uuid, seal).unwrap();
+        assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
     }
 }

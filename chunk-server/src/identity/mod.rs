@@ -43,7 +43,7 @@ pub enum DirectoryError {
     /// An identity file is invalid, or is missing from a disk that contains blocks.
     #[error(
         "{path} is broken: {reason}. Restore the file from a backup. If you have no backup, empty this server's data \
-         and disk directories: it then starts as a new server, and the cluster re-replicates its blocks"
+         and disk directories, start it, and run `cairnctl node wiped`: the cluster then re-replicates its blocks"
     )]
     Broken {
         /// The file.

@@ -2,6 +2,7 @@
 //! receives repair tasks. This module makes no placement decisions.
 
 mod disk_state;
+pub(crate) mod format_request;
 pub mod leader;
 pub mod reporter;
 pub mod table_keeper;

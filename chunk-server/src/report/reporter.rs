@@ -22,7 +22,7 @@ use super::disk_state;
 use super::leader::MetadataLeader;
 use super::table_keeper::TableKeeper;
 use crate::block_store::health_reports::{BlockHealth, HealthReportBatch};
-use crate::disk_set::DiskSet;
+use crate::disk_set::{DiskSet, DiskSlot};
 use crate::re_replication::Replicator;
 
 /// The maximum number of block health reports in a heartbeat, per disk and in total. The total limit ensures that the
@@ -102,7 +102,13 @@ impl Reporter {
                 failure_domain: self.introduction.failure_domain.clone(),
                 disks,
             };
-            let reply = self.leader.call(typed!(ChunkControlRequest::Register(registration)), REPORT_BOUND).await;
+            let mut reply = self.leader.call(typed!(ChunkControlRequest::Register(registration)), REPORT_BOUND).await;
+            // A disk serves once it has its ID. By then, its seal must no longer be valid.
+            if let Ok((node, disks)) = &reply
+                && let Err(error) = self.announce(*node, disks.iter().copied().zip(self.disks.slots()).collect()).await
+            {
+                reply = Err(error);
+            }
             match reply.inspect_err(|_| self.set_registered(false)) {
                 Ok((node, disks)) if disks.len() == self.disks.slots().len() => {
                     tracing::info!(%node, ?disks, "registered with the cluster");
@@ -122,6 +128,28 @@ impl Reporter {
         }
     }
 
+    /// Tells the leader that disks have been opened, and keeps the number for their next seal.
+    async fn announce(&self, node: ChunkNodeId, slots: Vec<(DiskId, &DiskSlot)>) -> Result<(), LeaderError> {
+        let address = self.introduction.address;
+        let disks = Vec::from_iter(slots.iter().map(|(disk, slot)| (*disk, slot.found_seal)));
+        let request = typed!(ChunkControlRequest::OpenDisks { node, address, disks });
+        let seal = self.leader.call(request, REPORT_BOUND).await?;
+        *self.disks.heard.lock() = seal.heard;
+        slots.iter().for_each(|(_, slot)| *slot.opening.lock() = Some(seal.opening));
+        Ok(())
+    }
+
+    /// Announces the disks that were reopened after a failure, because they may have returned in an earlier state.
+    async fn announce_reopened(&self, node: ChunkNodeId) {
+        let mut reopened = self.disks.numbered();
+        reopened.retain(|(_, slot)| slot.is_unannounced());
+        if !reopened.is_empty()
+            && let Err(error) = self.announce(node, reopened).await
+        {
+            tracing::warn!(%error, "cannot announce a reopened disk; retrying");
+        }
+    }
+
     /// Sends heartbeats until the server has to register again.
     async fn report_as(&self, node: ChunkNodeId) {
         let (mut due, mut omitted) = (Instant::now(), BTreeSet::new());
@@ -136,20 +164,23 @@ impl Reporter {
             }
             let needs_floors = due >= floors_due && heartbeat.disks.iter().any(may_reach_a_floor);
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
-            let report = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat });
+            let heard = *self.disks.heard.lock();
+            let report = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat, heard });
             match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
-                Ok((table, tasks, register, servers)) => {
+                Ok((table, tasks, register, servers, time)) => {
                     self.leader.learn(&servers);
                     if register {
-                        tracing::info!("the metadata leader does not know this server; registering again");
+                        tracing::info!("the metadata leader does not know this server's state; registering again");
                         return;
                     }
+                    *self.disks.heard.lock() = time;
                     self.set_registered(true);
                     self.confirm(&pending);
                     if table > self.tables.current().epoch {
                         self.tables.announced(table).await;
                     }
                     self.replicator.submit(tasks);
+                    self.announce_reopened(node).await;
                     if needs_floors {
                         floors_due = due + FLOORS_INTERVAL;
                         self.learn_floors().await;
@@ -194,6 +225,9 @@ impl Reporter {
                 tracing::warn!(disk = %slot.uuid, %error, "the server continues without a disk");
             }
             let Ok(Some(report)) = state else { continue };
+            if report.failure.is_none() && slot.is_unannounced() {
+                continue;
+            }
             if report.failure.is_none() && omitted.remove(&disk) {
                 tracing::info!(disk = %slot.uuid, "the disk responds again");
             }

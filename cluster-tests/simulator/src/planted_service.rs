@@ -14,6 +14,7 @@ use cairn_meta::service::in_memory;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::codec;
 use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
+use cairn_proto::protocol::chunk_control::ChunkControlRequest;
 use cairn_proto::protocol::metadata::{
     ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult, Stamp,
 };
@@ -271,6 +272,13 @@ impl RequestHandler for PlantedService {
             Service::Metadata => incoming.message::<MetadataRequest>().ok(),
             _ => None,
         };
+        if self.planted == Planted::EmptyDiskBelieved
+            && incoming.service == Service::ChunkControl
+            && let Ok(ChunkControlRequest::OpenDisks { node, address, .. }) = incoming.message::<ChunkControlRequest>()
+        {
+            let message = ChunkControlRequest::OpenDisks { node, address, disks: Vec::new() };
+            return self.service.handle(peer, in_memory::incoming(Service::ChunkControl, TIMEOUT, &message)).await;
+        }
         if self.planted == Planted::GrantBetweenCheckAndApply {
             return self.grant_pinned(peer, incoming, request).await;
         }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use cairn_runtime::config::JoiningFiles;
 use serde_json::Value;
@@ -10,6 +11,7 @@ use serde_json::Value;
 use super::cluster::DevCluster;
 use super::files::write_config;
 use super::programs::{cairnctl, run, said};
+use super::wait::wait_until;
 
 impl DevCluster {
     /// Restarts the only metadata server with an audit log, and returns the log's path.
@@ -84,6 +86,15 @@ impl DevCluster {
         self.kill9("meta1");
         self.prepare_start("meta1").go();
         self.wait_healthy();
+    }
+
+    /// Starts a chunk server whose data directory was removed, and confirms the loss.
+    pub fn start_wiped(&self, name: &str) {
+        let refusals = || self.log(name).matches("cairnctl node wiped").count();
+        let before = refusals();
+        self.prepare_start(name).go();
+        wait_until("the server to ask for a confirmation", Duration::from_secs(60), || refusals() > before);
+        self.administer(&["node", "wiped", name]);
     }
 
     /// Kills all metadata servers and removes their data.

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use cairn_net::identity::Identity;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::DiskSpace;
@@ -77,7 +78,9 @@ impl ChunkServer {
             let (incarnation, disks, damaged) = (self.incarnation, self.disk_reports(), Vec::new());
             let heartbeat = Heartbeat { node, incarnation, table, disks, damaged, repaired: repaired.clone() };
             let sync_micros = self.disks().map(|disk| (disk, 500)).collect();
-            let request = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat });
+            // No leader takes this time for an outdated one.
+            let heard = Timestamp { seconds: i64::MAX, nanos: 0 };
+            let request = typed!(ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat, heard });
             let Ok((newest, tasks, ..)) = self.member.ask("heartbeat", request).await else { continue };
             repaired = tasks.iter().map(|task| (task.block, task.disk)).collect();
             if newest > table {

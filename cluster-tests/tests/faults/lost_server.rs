@@ -1,10 +1,13 @@
-//! A server loses its data directory. A chunk server is refilled automatically, and a metadata server is replaced by a
-//! new member with a new node ID. No acknowledged data is lost.
+//! A server loses its data directory, or returns with an older one. A chunk server is refilled, and a metadata server
+//! is replaced by a new member with a new node ID. No acknowledged data is lost.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, Status, size, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, Seed, Shape, Status, random_bytes, run, size, wait_for, wait_until, write_synced,
+};
 use cairn_cluster_tests::oracle::tree::assert_same;
 
 #[test]
@@ -27,6 +30,7 @@ fn wiped_chunk_server_is_filled_again() {
     cluster.kill9("chunk1");
     fs::remove_dir_all(cluster.data().join("chunk1")).expect("wipe");
     tree.assert_same("with chunk1 lost");
+    cluster.start_wiped("chunk1");
     cluster.up();
     wait_for("the end of the repair", Duration::from_secs(120), || {
         cluster.try_status().filter(|status| status.under_replicated == Some(0) && status.moving_partitions == Some(0))
@@ -41,6 +45,50 @@ fn wiped_chunk_server_is_filled_again() {
     cluster.kill9("chunk3");
     assert_same(&tree.source, &other.join("copy"), "with only chunk1 alive");
     cluster.up();
+}
+
+#[test]
+fn an_old_image_of_a_chunk_server_is_checked_and_a_clean_restart_is_not() {
+    let mut rng = Seed::new("old_image").rng(0);
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
+    let (data, image) = (cluster.data().join("chunk1"), cluster.data().join("image"));
+    let checked_servers = || cluster.log("meta1").matches("may be outdated; checking them").count();
+    cluster.down();
+    run(Command::new("cp").args(["-a", "--sparse=always"]).arg(&data).arg(&image));
+    cluster.up();
+    write_synced(cluster.mount(1).join("file"), random_bytes(&mut rng, 300_000));
+    cluster.wait_healthy();
+    assert_eq!(checked_servers(), 0);
+
+    cluster.down();
+    fs::remove_dir_all(&data).expect("remove");
+    fs::rename(&image, &data).expect("rename");
+    cluster.up();
+    cluster.wait_healthy();
+    assert_eq!(checked_servers(), 1);
+    cluster.administer(&["fsck"]);
+}
+
+#[test]
+fn a_chunk_server_leaves_the_mount_point_of_its_missing_volume_empty() {
+    let cluster = DevCluster::with_shape(Shape { meta: 1, ..Shape::STANDARD });
+    let (data, volume) = (cluster.data().join("chunk1"), cluster.data().join("volume"));
+    cluster.kill9("chunk1");
+    fs::rename(&data, &volume).expect("rename");
+    fs::create_dir(&data).expect("mkdir");
+    let up = cluster.cairnctl(Duration::from_secs(60), &["up"], &[]);
+    assert!(!up.status.success() && String::from_utf8_lossy(&up.stderr).contains("node wiped"), "{up:?}");
+    wait_until("the advice of the status", Duration::from_secs(60), || {
+        cluster.try_json(&["status"]).is_some_and(|status| status["refused"].to_string().contains("node wiped chunk1"))
+    });
+    assert_eq!(fs::read_dir(&data).expect("list").count(), 0);
+    // The waiting server notices its volume.
+    fs::rename(&volume, &data).expect("rename");
+    wait_until("the server to register", Duration::from_secs(60), || {
+        cluster.log("chunk1").matches("registered with the cluster").count() > 1
+    });
+    cluster.wait_healthy();
+    assert_eq!(cluster.log("chunk1").matches("formatting an empty data directory").count(), 1);
 }
 
 #[test]

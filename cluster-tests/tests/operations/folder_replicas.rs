@@ -106,6 +106,7 @@ fn a_folder_with_two_copies_does_without_a_server_and_heals() {
     eprintln!("{:?}", meter.stop());
 
     fs::remove_dir_all(cluster.data().join("chunk2")).expect("wipe it");
+    cluster.start_wiped("chunk2");
     cluster.up();
     wait_until("the conversion", BOUND, || listed(&cluster)["pending"] == 0);
     cluster.wait_healthy();

@@ -103,6 +103,7 @@ fn four_plus_two_survives_two_wiped_servers_heals_and_survives_two_more() {
         cluster.try_json(&["status"]).is_some_and(|status| status["copies"]["fewest"] == 1)
     });
     assert!(!cluster.output(&["node", "may-stop", "chunk1"]).status.success());
+    wiped.iter().for_each(|name| cluster.start_wiped(name));
     cluster.up();
     assert_all();
     cluster.wait_healthy();

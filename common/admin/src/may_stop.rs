@@ -212,7 +212,7 @@ fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
     let mut reasons = Vec::new();
     let share = |part: u64| format!("{}%", (part * 100).div_ceil(without.partitions.max(1)));
     if !without.is_complete {
-        let text = "a chunk server has not reported to the leader yet: try again in a few seconds";
+        let text = "a chunk server has not reported to the leader yet, or its disks are being checked: try again later";
         reasons.push(Reason::new("not-known-yet", text.to_owned()));
     }
     if without.partitions == 0 {

@@ -97,7 +97,7 @@ impl Layout {
         self.dir.join(name)
     }
 
-    /// Returns the file whose presence shows that a metadata server's data directory is formatted.
+    /// Returns the file whose presence shows that a server's data directory is formatted.
     pub(crate) fn server_identity(&self, name: &str) -> PathBuf {
         self.data(name).join("identity.toml")
     }

@@ -17,6 +17,7 @@ use super::settings::{MountEntry, Settings};
 use crate::admin::{AdminClient, RETRY_DELAY};
 use crate::error::{ControlError, Failure};
 use crate::output::progress::Progress;
+use crate::system::directories::exists;
 
 /// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,7 +68,7 @@ async fn servers(
     layout: &Layout,
     settings: &Settings,
     client: &AdminClient,
-    lost: Vec<Failure>,
+    mut lost: Vec<Failure>,
     start: &Cell<Instant>,
 ) -> Result<(Vec<Failure>, ClusterStatus), ControlError> {
     let mut leaderless_since: Option<Instant> = None;
@@ -88,6 +89,10 @@ async fn servers(
         }
         let waiting_for = match client.status(STATUS_TIMEOUT).await {
             Ok((_, status)) => {
+                if let Some(server) = first_wiped(layout, settings, &status, &dead)? {
+                    lost.push(server);
+                    continue;
+                }
                 let missing = missing(settings, &status, &dead);
                 if missing.is_empty() {
                     return Ok((failures, status));
@@ -123,6 +128,27 @@ fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Res
         }
     }
     Ok(exited)
+}
+
+/// Returns a running chunk server that the leader knows, but whose data directory is empty.
+fn first_wiped(
+    layout: &Layout,
+    settings: &Settings,
+    status: &ClusterStatus,
+    dead: &dyn Fn(&str) -> bool,
+) -> Result<Option<Failure>, ControlError> {
+    for name in settings.chunk.iter().map(|server| server.name.as_str()).filter(|name| !dead(name)) {
+        if status.chunk.iter().any(|seen| seen.name == name) && !exists(&layout.server_identity(name))? {
+            let reason = format!(
+                "its data directory {} is empty. If a volume is missing, mount it. If the data is lost for good, run: \
+                 cairnctl node wiped --data {} {name}",
+                layout.data(name).display(),
+                ShellPath(layout.dir())
+            );
+            return Ok(Some(Failure::new(name, reason)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns what the cluster is still waiting for: servers that the leader does not see yet, or the partition table.

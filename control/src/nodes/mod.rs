@@ -9,6 +9,7 @@ mod maintenance;
 mod may_stop;
 mod metadata_group;
 mod moved;
+mod wiped;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use self::maintenance::MaintenanceArguments;
 use self::may_stop::MayStopArguments;
 use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
 use self::moved::MovedArguments;
+use self::wiped::WipedArguments;
 use crate::admin::membership::{self, member_of, until_done};
 use crate::admin::names;
 use crate::admin::{AdminClient, BUSY_TIMEOUT, STATUS_TIMEOUT};
@@ -95,6 +97,12 @@ pub(crate) enum NodeCommand {
     /// missing blocks.
     #[command(after_help = examples(&[("Confirm all moves that `status` shows", "cairnctl node moved")]))]
     Moved(MovedArguments),
+    /// Confirm that a chunk server has lost all its data.
+    ///
+    /// Start the server with empty directories first. It waits for this command, because a volume might just not be
+    /// mounted. It then formats the directories, and joins as a new server.
+    #[command(after_help = examples(&[("Let a reinstalled server join again", "cairnctl node wiped node2-chunk")]))]
+    Wiped(WipedArguments),
     /// Replace a lost metadata server with a new one.
     ///
     /// First run this command without --node-id. The command then allocates a node ID, and prints the commands that
@@ -157,6 +165,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError>
         NodeCommand::Add(arguments) => metadata_group::add(arguments).await?,
         NodeCommand::Lead(arguments) => metadata_group::lead(arguments).await?,
         NodeCommand::Moved(arguments) => moved::run(arguments).await?,
+        NodeCommand::Wiped(arguments) => wiped::run(arguments).await?,
         NodeCommand::Replace(arguments) => replace(arguments).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -30,6 +30,7 @@ use cairn_proto::storage_class::StorageClass;
 use serde::{Deserialize, Serialize};
 
 use super::records::DirectorySettings;
+pub use super::suspension_change::{ListPosition, ListedGrant, SuspensionChange};
 pub use super::trash_change::TrashChange;
 pub use crate::outcome::Outcome;
 
@@ -476,6 +477,22 @@ pub enum Action {
         /// The time, in seconds since 1970. 0 ends the permission.
         until_s: u64,
     },
+    /// Records that a chunk server has opened disks. Outcome: `Done`.
+    OpenDisks {
+        /// The number of the opening, which the server writes on these disks when it stops cleanly.
+        opening: u64,
+        /// The disks, each with whether it needs a check. A check that is already due stays due.
+        disks: Vec<(DiskId, bool)>,
+    },
+    /// Records that all blocks that a disk lacks are in the repair queue. Outcome: `Done`.
+    RecordDiskCheck {
+        /// The disk.
+        disk: DiskId,
+        /// The opening during which the check began. If the disk was opened again since, the command does nothing.
+        opening: u64,
+    },
+    /// Performs a step of the suspension of access after a restore or a recovery. Outcome: `Done`.
+    ChangeSuspension(SuspensionChange),
 }
 
 /// A use of an inode that can conflict with the changes that another session has buffered for it.

@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod command;
 pub mod condemned;
 pub mod defrag;
+pub mod disk_checks;
 pub mod dry_run;
 mod fault;
 mod file_map;
@@ -32,6 +33,7 @@ pub mod inventory_position;
 mod kept_blocks;
 mod keys;
 pub mod locks;
+mod lost_ids;
 pub mod maintenance;
 pub mod migrate;
 pub mod missing;
@@ -39,6 +41,7 @@ mod ops;
 mod outcome;
 pub mod partition_blocks;
 pub mod paths;
+mod permits;
 pub mod plan;
 mod queries;
 mod read;
@@ -49,6 +52,8 @@ pub mod restores;
 pub mod snapshots;
 mod state;
 pub mod storage;
+pub mod suspension;
+mod suspension_change;
 #[cfg(any(test, feature = "in-memory"))]
 pub mod test_kit;
 #[cfg(test)]
@@ -115,6 +120,10 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             ops::mutate(state, stamp, mutation, &Conditions { fenced: pinned, keep_open: None, taken_for: &[] })
         }
         Action::RegisterChunkServer(registration) => ops::register(state, registration),
+        Action::OpenDisks { opening, disks } => disk_checks::open(state, *opening, disks).map(|()| Outcome::Done),
+        Action::RecordDiskCheck { disk, opening } => {
+            disk_checks::finish(state, *disk, *opening).map(|()| Outcome::Done)
+        }
         Action::InstallRows { base, rows } => ops::install_rows(state, *base, rows),
         Action::RecordDamage { damaged } => ops::record_damage(state, damaged).map(|()| Outcome::Done),
         Action::RecordRepair { repaired } => ops::record_repair(state, repaired).map(|()| Outcome::Done),
@@ -191,6 +200,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             migrate::way_back::set(state, *until_s);
             Ok(Outcome::Done)
         }
+        Action::ChangeSuspension(change) => suspension::change(state, change).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),
     }
 }

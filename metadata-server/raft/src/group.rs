@@ -18,6 +18,7 @@ use cairn_proto::protocol::progress::{MemberProgress, Progress};
 use cairn_runtime::boxed;
 use cairn_runtime::service_notify::{DiskWait, Probe};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -44,6 +45,7 @@ use super::standing::Standing;
 use super::state_machine::StateMachine;
 use super::state_store::StateStore;
 use super::status::{self, GroupStatus};
+use super::types::Vote;
 use super::watcher::Watched;
 use super::{
     disk_space, handover, last_stamp, lineage, maintenance, member_search, membership, new_address, readiness, startup,
@@ -238,6 +240,11 @@ impl MetadataGroup {
         self.store.engine().view()
     }
 
+    /// Returns the latest timestamp of the commands that this server has applied.
+    pub fn applied_time(&self) -> io::Result<Timestamp> {
+        Ok(self.store.applied()?.time)
+    }
+
     /// Returns the status of the group as this server sees it.
     pub fn status(&self) -> GroupStatus {
         status::of(&self.raft, self.store.engine().durable_index())
@@ -268,6 +275,15 @@ impl MetadataGroup {
     /// is restored or recovered.
     pub fn lineage(&self) -> u64 {
         lineage::of(self.raft.raft().metrics().borrow_watched().last_applied.map_or(0, |last| last.leader_id.term))
+    }
+
+    /// Moves the group into the lineage that follows `former`. This server must be the only member. It loses the
+    /// leadership as it would to a leader of that lineage, and then wins the next election.
+    pub async fn supersede(&self, former: u64) -> Result<(), ServiceError> {
+        // No server has the node ID 0.
+        let vote = Vote::new_committed(lineage::first_term_after(former), 0);
+        let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        self.raft.raft().append_entries(request).await.map(drop).map_err(internal)
     }
 
     /// Returns a channel that holds the current term while this server is the leader and has applied an entry of that

@@ -9,6 +9,7 @@ use cairn_runtime::telemetry::metric_names as names;
 
 use super::access::enforcement::Enforcement;
 use super::access::key_records::KeyRecords;
+use super::access::suspension;
 use super::cluster::backup_expiry::BackupExpiry;
 use super::cluster::gauges::{self, Gauges};
 use super::cluster::maintenance::MaintenanceWatch;
@@ -16,6 +17,7 @@ use super::cluster::space_survey::SpaceSurvey;
 use super::context::{Context, broken};
 use super::defrag::worker::Defragmenter;
 use super::gc::collector::{Condemner, Deleter};
+use super::gc::disk_check::DiskCheck;
 use super::gc::garbage::ExtentCollector;
 use super::gc::inventory::Inventory;
 use super::leadership::{CurrentLeader, Leader, Term};
@@ -80,7 +82,13 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
 async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
     let leader = loop {
         match begin(context, term).await {
-            Ok(leader) => break leader,
+            Ok(leader) if leader.suspended.read().is_none() => break leader,
+            // The state is built again afterwards, so that the wait counts against no client and no chunk server.
+            Ok(leader) => {
+                current.set(Some((term, leader.clone())));
+                suspension::wait(context, &leader).await;
+                current.set(None);
+            }
             Err(error) => {
                 tracing::warn!(term, %error, "cannot take over as the leader yet; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -103,6 +111,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
         .with(AfterWayBack(Condemner::default()))
         .with(AfterWayBack(Deleter::default()))
         .with(Inventory::default())
+        .with(DiskCheck::default())
         .with(AfterWayBack(Conversion))
         .with(AfterWayBack(BlockConversion::default()))
         .with(AfterWayBack(Defragmenter::default()))
@@ -126,6 +135,8 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     // This server has already been elected, so no previous leader can renew a lease after the time `began`. The lease
     // table uses this time to determine when the leases of previous leaders have expired.
     let began = context.clock.monotonic();
+    // The time of the last command is read before this leader adds one.
+    let last_command = context.group.applied_time().map_err(internal)?;
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);
     context.propose(Action::Initialize { cluster, partitions, replicas }).await?;
@@ -161,6 +172,9 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     }
     leader.transitions.lock().await.epochs.extend(sessions.iter().map(|record| (record.session, record.epoch)));
     leader.last_served.advance(now, |_| ());
+    // That time may come from a clock that was ahead.
+    leader.chunk_servers.inherit(last_command.min(context.group.clock().now()));
     leader.reload_chunk_servers(context)?;
+    *leader.suspended.write() = suspension::reason(context, &leader)?.inspect(|reason| tracing::warn!("{reason}"));
     Ok(leader)
 }

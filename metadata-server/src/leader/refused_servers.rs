@@ -23,8 +23,19 @@ pub(crate) struct RefusedServers(Mutex<BTreeMap<String, Vec<Refusal>>>);
 struct Refusal {
     at: Duration,
     server: RefusedServer,
-    /// The registration of a server that may have moved.
-    pending: Option<Registration>,
+    confirmable: Confirmable,
+}
+
+/// What an administrator can confirm about a refused server.
+#[derive(PartialEq)]
+enum Confirmable {
+    Nothing,
+    /// The server has moved, and sends this registration.
+    Move(Registration),
+    /// The server has lost its data, so that it may format its empty directories.
+    Wipe {
+        is_confirmed: bool,
+    },
 }
 
 impl Refusal {
@@ -36,12 +47,36 @@ impl Refusal {
 impl RefusedServers {
     /// Records a refusal.
     pub(crate) fn record(&self, new: &Registration, moved_from: Option<SocketAddr>, reason: String, now: Duration) {
-        let mut all = self.0.lock();
-        let own = all.entry(new.name.clone()).or_default();
-        own.retain(|known| known.is_recent(now) && known.server.address != new.address);
         let server = RefusedServer { name: new.name.clone(), address: new.address, moved_from, reason };
-        own.insert(0, Refusal { at: now, server, pending: moved_from.map(|_| new.clone()) });
-        own.truncate(ADDRESSES_PER_NAME);
+        let confirmable = moved_from.map_or(Confirmable::Nothing, |_| Confirmable::Move(new.clone()));
+        insert(self.0.lock().entry(new.name.clone()).or_default(), Refusal { at: now, server, confirmable });
+    }
+
+    /// Returns whether an administrator has allowed a server to format its directories, and otherwise records the
+    /// refusal. The wipe of a server whose name is `in_use` cannot be confirmed.
+    pub(crate) fn may_format(&self, server: RefusedServer, in_use: bool, now: Duration) -> bool {
+        let mut all = self.0.lock();
+        let own = all.entry(server.name.clone()).or_default();
+        let known = own.iter().find(|known| known.is_recent(now) && known.server.address == server.address);
+        if !in_use && known.is_some_and(|known| known.confirmable == Confirmable::Wipe { is_confirmed: true }) {
+            return true;
+        }
+        let confirmable = if in_use { Confirmable::Nothing } else { Confirmable::Wipe { is_confirmed: false } };
+        insert(own, Refusal { at: now, server, confirmable });
+        false
+    }
+
+    /// Returns the number of servers that wait under this name with an empty data directory. If there is exactly one,
+    /// it may format the directory when it asks again.
+    pub(crate) fn confirm_wipe(&self, name: &str, now: Duration) -> usize {
+        let mut all = self.0.lock();
+        let recent = all.get_mut(name).into_iter().flatten().filter(|known| known.is_recent(now));
+        let mut waiting = Vec::from_iter(recent.filter(|known| matches!(known.confirmable, Confirmable::Wipe { .. })));
+        if let [only] = waiting.as_mut_slice() {
+            only.at = now;
+            only.confirmable = Confirmable::Wipe { is_confirmed: true };
+        }
+        waiting.len()
     }
 
     /// Forgets the refusal of a server that has now registered.
@@ -62,8 +97,19 @@ impl RefusedServers {
     pub(crate) fn pending(&self, name: &str, now: Duration) -> Vec<Registration> {
         let all = self.0.lock();
         let recent = all.get(name).into_iter().flatten().filter(|known| known.is_recent(now));
-        recent.filter_map(|known| known.pending.clone()).collect()
+        let moved = recent.filter_map(|known| match &known.confirmable {
+            Confirmable::Move(registration) => Some(registration.clone()),
+            Confirmable::Nothing | Confirmable::Wipe { .. } => None,
+        });
+        moved.collect()
     }
+}
+
+/// Adds a refusal to those of its name, in place of an earlier one from the same address.
+fn insert(own: &mut Vec<Refusal>, new: Refusal) {
+    own.retain(|known| known.is_recent(new.at) && known.server.address != new.server.address);
+    own.insert(0, new);
+    own.truncate(ADDRESSES_PER_NAME);
 }
 
 #[cfg(test)]
@@ -75,6 +121,24 @@ mod tests {
     fn at(port: u16) -> Registration {
         let (name, failure_domain, address) = ("c1".into(), String::new(), ([127, 0, 0, 1], port).into());
         Registration { incarnation: Incarnation(1), name, address, failure_domain, disks: Vec::new() }
+    }
+
+    #[test]
+    fn a_confirmed_wipe_applies_only_to_the_one_server_that_is_waiting() {
+        let refused = RefusedServers::default();
+        let asks = |port, in_use, now| {
+            let Registration { name, address, .. } = at(port);
+            refused.may_format(RefusedServer { name, address, moved_from: None, reason: String::new() }, in_use, now)
+        };
+        let confirm = |now| refused.confirm_wipe("c1", now);
+        assert!(!asks(1, true, MEMORY));
+        assert_eq!(confirm(MEMORY), 0);
+        assert!(!asks(1, false, MEMORY) && !asks(2, false, MEMORY));
+        assert_eq!(confirm(MEMORY), 2);
+        assert!(!asks(1, false, MEMORY) && !asks(1, false, MEMORY * 2));
+        assert_eq!(confirm(MEMORY * 2), 1);
+        assert!(!asks(2, false, MEMORY * 2) && asks(1, false, MEMORY * 2));
+        assert!(!asks(1, false, MEMORY * 3), "the confirmation does not cover a later start");
     }
 
     #[test]

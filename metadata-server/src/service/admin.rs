@@ -14,7 +14,7 @@ use super::inspection::{self, Viewer};
 use super::{
     access_report, block_report, classes, disk_places, folder_replicas, gateways, identities, lease_report,
     lock_report, maintenance, management, parity_check, plan, quota_admin, snapshot_admin, status, status_report,
-    tokens, trash,
+    suspension, tokens, trash,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, members};
@@ -48,12 +48,18 @@ pub(super) async fn handle(
             let (program, room) = (members::own_program(), members::own_disk_space(context).await);
             return Ok(AdminReply::Described { program, room });
         }
+        AdminRequest::EndSuspension => {
+            return suspension::confirm(context, current, peer, incoming).await.map(|()| AdminReply::Done);
+        }
+        _ if suspension::permits(&message) => current.get_even_if_suspended()?,
         _ => current.get()?,
     };
     match message {
-        AdminRequest::Local | AdminRequest::Describe | AdminRequest::Progress | AdminRequest::GroupProgress => {
-            Err(invalid("this request should have been handled at an earlier stage"))
-        }
+        AdminRequest::Local
+        | AdminRequest::Describe
+        | AdminRequest::Progress
+        | AdminRequest::GroupProgress
+        | AdminRequest::EndSuspension => Err(invalid("this request should have been handled at an earlier stage")),
         AdminRequest::Status => {
             leader.second_group.check()?;
             Ok(AdminReply::Status(Box::new(status::cluster_status(context, &leader).await?)))
@@ -151,6 +157,10 @@ pub(super) async fn handle(
             tracing::info!(request = incoming.request.0, by = peer.name, %name, %address, "confirming a move");
             super::chunk_control::confirm_move(context, &leader, incoming.request, &name, address).await?;
             Ok(AdminReply::Done)
+        }
+        AdminRequest::ConfirmWipe { name } => {
+            tracing::info!(request = incoming.request.0, by = peer.name, %name, "confirming a wipe");
+            super::admission::confirm_wipe(context, &leader, &name).map(|()| AdminReply::Done)
         }
         AdminRequest::Maintenance => {
             crate::leader::cluster::maintenance::list(context, &leader).await.map(AdminReply::Maintenance)
@@ -323,6 +333,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Status
         | AdminRequest::Report { .. }
         | AdminRequest::Availability { .. }
+        | AdminRequest::EndSuspension
         | AdminRequest::Maintenance => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

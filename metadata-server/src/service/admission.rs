@@ -7,6 +7,9 @@
 //! for a long time. That time must be long enough for any leader to consider the server lost. The server's disks then
 //! start without partitions, like empty disks, because a clone may lack blocks that the original machine has stored.
 //! An administrator can confirm the move instead. The wait then ends, and the disks keep their partitions.
+//!
+//! Nor can anybody tell a wiped data directory from the mount point of a missing volume. A server therefore asks before
+//! it formats one, and needs an administrator's confirmation if its name is known.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,6 +20,7 @@ use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::chunk_control::Registration;
+use cairn_proto::protocol::refused_servers::RefusedServer;
 use cairn_proto::typed;
 
 use crate::errors::{forbidden, invalid, unavailable};
@@ -100,6 +104,45 @@ pub(super) async fn check_move(
             Err(unavailable(format!("this leader is new, and {name} may still report from {from}")))
         }
         _ => Ok(Some(new)),
+    }
+}
+
+/// Fails unless a server may format its empty data directory, and lists a refusal for `cairnctl status`.
+pub(super) async fn check_format(
+    context: &Context,
+    leader: &Leader,
+    name: &str,
+    address: SocketAddr,
+) -> Result<(), ServiceError> {
+    leader.second_group.check()?;
+    let recorded = cluster::chunk_servers(&*context.fresh_view().await?).map_err(broken)?;
+    if recorded.iter().all(|known| known.name != name) {
+        return Ok(());
+    }
+    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    let running = leader.chunk_servers.servers().into_iter().find(|known| {
+        let is_other = known.record.name == name && known.record.address != address;
+        is_other && known.seen.is_some() && known.silence(now) <= timeout
+    });
+    let reason = match &running {
+        Some(other) => name_in_use(name, address, other.record.address),
+        None => format!(
+            "{name} has had data in this cluster, but its data directory is empty now. If a volume is missing, mount \
+             it. If the data is lost for good, run `cairnctl node wiped {name}`"
+        ),
+    };
+    let refusal = RefusedServer { name: name.to_owned(), address, moved_from: None, reason: reason.clone() };
+    if leader.refused.may_format(refusal, running.is_some(), now) { Ok(()) } else { Err(forbidden(reason)) }
+}
+
+/// Allows the server that waits under this name to format its empty data directory.
+pub(super) fn confirm_wipe(context: &Context, leader: &Leader, name: &str) -> Result<(), ServiceError> {
+    match leader.refused.confirm_wipe(name, context.clock.monotonic()) {
+        0 => Err(invalid(format!(
+            "{name} is not waiting with an empty data directory; start it first, and check `cairnctl status`"
+        ))),
+        1 => Ok(()),
+        _ => Err(invalid(format!("{name} is running at several addresses; stop all copies but one"))),
     }
 }
 
@@ -225,13 +268,16 @@ fn duplicate_server(new: &Registration, other: SocketAddr, incarnation: Incarnat
              and empty data and disk directories. If you keep this server, then run `cairnctl node moved`",
             new.name, new.address
         ),
-        false => format!(
-            "another server with the name {} is running at {other}; issue a certificate with a different name for \
-             the server at {}. If the new server is meant to replace the other server, stop that one first",
-            new.name, new.address
-        ),
+        false => name_in_use(&new.name, new.address, other),
     };
     forbidden(reason)
+}
+
+fn name_in_use(name: &str, address: SocketAddr, other: SocketAddr) -> String {
+    format!(
+        "another server with the name {name} is running at {other}; issue a certificate with a different name for the \
+         server at {address}. If the new server is meant to replace the other server, stop that one first"
+    )
 }
 
 async fn identify(context: &Context, address: SocketAddr) -> Responder {

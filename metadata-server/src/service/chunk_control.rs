@@ -9,16 +9,17 @@ use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::{ChunkNodeId, DiskId, RequestId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration, Seal};
 
 use super::{admission, heartbeats, status, tables};
 use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::cluster::maintenance;
-use crate::leader::context::{Context, unexpected};
+use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::{availability, drain};
 use crate::namespace::command::{Action, Outcome};
+use crate::namespace::disk_checks;
 
 /// Handles one request from a chunk server.
 pub(super) async fn handle(
@@ -33,8 +34,8 @@ pub(super) async fn handle(
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
         }
-        ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat } => {
-            heartbeats::handle(context, &leader, peer, incoming.request, address, sync_micros, heartbeat).await
+        ChunkControlRequest::Heartbeat { address, sync_micros, heartbeat, heard } => {
+            heartbeats::handle(context, &leader, peer, incoming.request, (address, heard), sync_micros, heartbeat).await
         }
         ChunkControlRequest::MayRemoveDisk(uuid) => {
             drain::check_disk_removal(context, &leader, &peer.name, uuid).await?;
@@ -42,6 +43,13 @@ pub(super) async fn handle(
         }
         ChunkControlRequest::MetadataFloors => Ok(ChunkControlReply::MetadataFloors(leader.metadata_space.floors())),
         ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
+        ChunkControlRequest::OpenDisks { node, address, disks } => {
+            open_disks(context, &leader, peer, (node, address), disks).await.map(ChunkControlReply::DisksOpened)
+        }
+        ChunkControlRequest::MayFormat { address } => {
+            admission::check_format(context, &leader, &peer.name, address).await?;
+            Ok(ChunkControlReply::Formattable)
+        }
     };
     Answer::message(&reply?)
 }
@@ -85,6 +93,42 @@ async fn register(
     leader.disks_changed.notify_one();
     access_lists::refresh(context, true).await?;
     Ok(ChunkControlReply::Registered { node, disks })
+}
+
+/// Records a new opening of disks, and orders a check of each owner whose seal does not prove that it is up to date.
+async fn open_disks(
+    context: &Context,
+    leader: &Leader,
+    peer: &PeerIdentity,
+    (node, address): (ChunkNodeId, SocketAddr),
+    found: Vec<(DiskId, Option<Seal>)>,
+) -> Result<Seal, ServiceError> {
+    let servers = &leader.chunk_servers;
+    if !servers.is_named(node, &peer.name) || servers.has_other_address(node, address) {
+        return Err(forbidden(format!("{} is not registered at {address}", peer.name)));
+    }
+    let (timeout, mut own, mut disks) = (context.options.timings.chunk_timeout, servers.disks_of(node), Vec::new());
+    {
+        let view = context.fresh_view().await?;
+        let table = context.partition_table()?;
+        for (disk, seal) in found.into_iter().filter(|(disk, _)| own.remove(disk)) {
+            let last = disk_checks::last_opening(&*view, disk).map_err(broken)?;
+            let is_current = seal.is_some_and(|seal| {
+                last == Some(seal.opening) && !servers.may_have_gone_back(node, seal.heard, timeout)
+            });
+            // A disk without partitions gets them through moves, which look for every block.
+            disks.push((disk, !is_current && table.disks.contains_key(&disk)));
+        }
+    }
+    if disks.iter().any(|(_, needs_check)| *needs_check) {
+        tracing::info!(server = peer.name, "a chunk server has disks that may be outdated; checking them");
+    }
+    // The time serves as the number because it does not repeat after a restore of the metadata, unlike a counter.
+    let heard = context.group.clock().now();
+    let opening = heard.as_nanos() as u64;
+    context.propose(Action::OpenDisks { opening, disks }).await?;
+    servers.note_heard(node, heard);
+    Ok(Seal { opening, heard })
 }
 
 /// Records the new address of a refused server, so that any leader accepts its next attempt to register.

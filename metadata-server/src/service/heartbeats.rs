@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use cairn_net::transport::PeerIdentity;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DiskId, RequestId, TableEpoch};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, Heartbeat, RepairTask};
@@ -12,33 +13,40 @@ use crate::leader::leadership::Leader;
 use crate::leader::replication::repair;
 use crate::namespace::cluster;
 
-/// Handles a heartbeat from the chunk server at `address`.
+/// Handles a heartbeat from the chunk server at `address`, whose newest response has the time `heard`.
 pub(super) async fn handle(
     context: &Context,
     leader: &Leader,
     peer: &PeerIdentity,
     request: RequestId,
-    address: SocketAddr,
+    (address, heard): (SocketAddr, Timestamp),
     sync_micros: Vec<(DiskId, u32)>,
     heartbeat: Heartbeat,
 ) -> Result<ChunkControlReply, ServiceError> {
-    let node = heartbeat.node;
-    if leader.chunk_servers.has_other_address(node, address) {
-        // A server at another address has taken over the sender's identity, so the heartbeat is ignored.
+    let (node, time) = (heartbeat.node, context.group.clock().now());
+    let timeout = context.options.timings.chunk_timeout;
+    // The heartbeat is ignored if a server at another address has taken over the sender's identity, or if the sender
+    // may have been resumed from a snapshot. Its disks are checked when it registers again.
+    if leader.chunk_servers.has_other_address(node, address)
+        || leader.chunk_servers.may_have_gone_back(node, heard, timeout)
+    {
         let (table, tasks, servers) = (heartbeat.table, Vec::new(), Vec::new());
-        return Ok(ChunkControlReply::Heard { table, tasks, register: true, servers });
+        return Ok(ChunkControlReply::Heard { table, tasks, register: true, servers, time });
     }
     let table = cluster::table_epoch(&*context.group.view()).map_err(broken)?;
     leader.second_group.check_disks(table, &peer.name, &heartbeat.disks)?;
+    if leader.chunk_servers.is_named(node, &peer.name) {
+        leader.chunk_servers.note_heard(node, heard);
+    }
     let tasks = record(context, leader, peer, request, heartbeat).await;
     leader.chunk_servers.record_sync_latencies(node, sync_micros);
     // A disk gets partitions only after its first report, so the first table is due when all servers have reported.
-    let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
+    let now = context.clock.monotonic();
     if table == TableEpoch(0) && !leader.chunk_servers.is_learning(timeout, |_| true, now) {
         leader.disks_changed.notify_one();
     }
     let (register, tasks) = tasks?.map_or((true, Vec::new()), |tasks| (false, tasks));
-    Ok(ChunkControlReply::Heard { table, tasks, register, servers: context.group.addresses() })
+    Ok(ChunkControlReply::Heard { table, tasks, register, servers: context.group.addresses(), time })
 }
 
 /// Records the contents of a heartbeat: the state of the disks, the damaged replicas and the repaired replicas.

@@ -15,11 +15,12 @@ use cairn_net::identity::{ClusterAuthority, Gate, Identity};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport, Tuning};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, TransportError, request};
 use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{ChunkNodeId, ClusterId, DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask, Seal};
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::table_changes::TableUpdate;
 use cairn_runtime::boxed;
@@ -115,8 +116,13 @@ impl RequestHandler for Leader {
                 let mine = |task: &&RepairTask| heartbeat.disks.iter().any(|disk| disk.disk.0 / 10 == task.disk.0 / 10);
                 let tasks = state.tasks.iter().filter(mine).cloned().collect();
                 let register = state.servers[heartbeat.node.0 as usize].2 != address;
-                ChunkControlReply::Heard { table: TableEpoch(state.epoch), tasks, register, servers: Vec::new() }
+                let (table, time) = (TableEpoch(state.epoch), Timestamp::default());
+                ChunkControlReply::Heard { table, tasks, register, servers: Vec::new(), time }
             }
+            ChunkControlRequest::OpenDisks { .. } => {
+                ChunkControlReply::DisksOpened(Seal { opening: state.epoch, heard: Timestamp::default() })
+            }
+            ChunkControlRequest::MayFormat { .. } => ChunkControlReply::Formattable,
             ChunkControlRequest::MayRemoveDisk(_) | ChunkControlRequest::MayStop => panic!("only cairnctl asks this"),
             ChunkControlRequest::MetadataFloors => ChunkControlReply::MetadataFloors(Vec::new()),
             ChunkControlRequest::Table { known } => {

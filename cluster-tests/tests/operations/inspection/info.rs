@@ -54,6 +54,7 @@ fn replicas_and_shards_are_judged_by_the_servers_that_have_them() {
     drop(frozen);
 
     fs::remove_dir_all(cluster.data().join("chunk2")).expect("wipe it");
+    cluster.start_wiped("chunk2");
     cluster.up();
     wait_until("the repair", BOUND, || both().map(health) == [["healthy"]; 2]);
 }

@@ -35,6 +35,7 @@ fn a_removed_tree_outlives_the_leader_and_a_wiped_chunk_server() {
 
     cluster.kill9_all(&[cluster.leader(), "chunk1".to_owned()]);
     fs::remove_dir_all(cluster.data().join("chunk1")).expect("wipe");
+    cluster.start_wiped("chunk1");
     cluster.up();
     wait_until("the end of the repair", BOUND, || {
         cluster.try_status().is_some_and(|status| {

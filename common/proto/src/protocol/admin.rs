@@ -365,6 +365,14 @@ pub enum AdminRequest {
     ClientConditions,
     /// Asks the running chunk servers where their disks are (leader only).
     DiskPlaces,
+    /// Allows a known chunk server that waits with an empty data directory to format it (leader only).
+    ConfirmWipe {
+        /// The server's name.
+        name: String,
+    },
+    /// Ends the suspension of access after a restore or a recovery without the missing access lists. Only the leader's
+    /// own certificate may send this, because that of an administrator may have been revoked.
+    EndSuspension,
 }
 
 crate::requests! {
@@ -420,10 +428,10 @@ crate::requests! {
     Progress -> Progress: { Progress(progress) => progress }
     GroupProgress -> Vec<MemberProgress>: { GroupProgress(members) => members }
     RefusedServers -> Vec<RefusedServer>: { RefusedServers(servers) => servers }
-    ConfirmMove -> (): { Done => () }
+    ConfirmMove | ConfirmWipe -> (): { Done => () }
     Maintenance -> Vec<Maintenance>: { Maintenance(servers) => servers }
     BeginMaintenance -> Vec<String>: { Objections(reasons) => reasons }
-    EndMaintenance -> (): { Done => () }
+    EndMaintenance | EndSuspension -> (): { Done => () }
     ClientConditions -> Vec<(SessionId, ClientCondition)>: { ClientConditions(clients) => clients }
     DiskPlaces -> Vec<plan::DiskPlace>: { DiskPlaces(places) => places }
 }

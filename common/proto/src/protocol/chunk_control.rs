@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
+use crate::clock::Timestamp;
 use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
 use crate::protocol::Service;
 use crate::protocol::availability::Availability;
@@ -24,6 +25,9 @@ pub enum ChunkControlRequest {
         sync_micros: Vec<(DiskId, u32)>,
         /// The report.
         heartbeat: Heartbeat,
+        /// The time in the last response that the sender has received. It goes back if the sender's machine is resumed
+        /// from a snapshot.
+        heard: Timestamp,
     },
     /// Fetches the newest partition table, or its differences from the sender's.
     Table {
@@ -37,18 +41,46 @@ pub enum ChunkControlRequest {
     MayStop,
     /// Asks how much space the metadata servers need on their file systems.
     MetadataFloors,
+    /// Announces disks that are about to serve, after a registration or after a disk was reopened. This invalidates
+    /// their seals. The leader checks each disk that does not have the seal of its previous opening.
+    OpenDisks {
+        /// The server.
+        node: ChunkNodeId,
+        /// The address that the server listens on.
+        address: SocketAddr,
+        /// The disks, each with the seal that the server found on it.
+        disks: Vec<(DiskId, Option<Seal>)>,
+    },
+    /// Asks whether the sender may format its empty data directory. Response: `Formattable`, or `Forbidden` with the
+    /// remedy.
+    MayFormat {
+        /// The address that the server will listen on.
+        address: SocketAddr,
+    },
 }
 
 crate::requests! {
     ChunkControlRequest => ChunkControlReply in Service::ChunkControl;
     Register -> (ChunkNodeId, Vec<DiskId>): { Registered { node, disks } => (node, disks) }
     Table -> TableUpdate: { Table(update) => update }
-    Heartbeat -> (TableEpoch, Vec<RepairTask>, bool, Vec<SocketAddr>): {
-        Heard { table, tasks, register, servers } => (table, tasks, register, servers)
+    Heartbeat -> (TableEpoch, Vec<RepairTask>, bool, Vec<SocketAddr>, Timestamp): {
+        Heard { table, tasks, register, servers, time } => (table, tasks, register, servers, time)
     }
     MayRemoveDisk -> (): { Removable => () }
     MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
     MetadataFloors -> Vec<SharedFloor>: { MetadataFloors(floors) => floors }
+    OpenDisks -> Seal: { DisksOpened(seal) => seal }
+    MayFormat -> (): { Formattable => () }
+}
+
+/// What a server writes on a disk when it stops cleanly. It proves that the disk has everything that it has
+/// acknowledged. An older image of the disk has an older seal, even if it was taken while the server ran.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// The number that the leader gave to the opening of the disk.
+    pub opening: u64,
+    /// The time in the last response that the server received from a leader.
+    pub heard: Timestamp,
 }
 
 /// The information with which a chunk server registers.
@@ -147,11 +179,13 @@ pub enum ChunkControlReply {
         table: TableEpoch,
         /// The blocks to fetch now. The leader may repeat a task until the replica is reported as repaired.
         tasks: Vec<RepairTask>,
-        /// The sender is not registered and must register again. This happens if the Raft group is new or the server
-        /// was removed.
+        /// The sender is not registered and must register again. This happens if the Raft group is new, or if the
+        /// server was removed or has gone back to an earlier state.
         register: bool,
         /// The addresses of the metadata servers.
         servers: Vec<SocketAddr>,
+        /// The time of the metadata servers, which the next heartbeat repeats.
+        time: Timestamp,
     },
     /// What the sender lacks of the newest partition table.
     Table(TableUpdate),
@@ -167,4 +201,8 @@ pub enum ChunkControlReply {
     },
     /// The floors of the voters whose disks the leader has measured.
     MetadataFloors(Vec<SharedFloor>),
+    /// The seal for the announced disks.
+    DisksOpened(Seal),
+    /// The sender may format its data directory.
+    Formattable,
 }

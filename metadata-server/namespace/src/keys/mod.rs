@@ -89,6 +89,10 @@ pub(crate) fn cluster() -> Vec<u8> {
     key(Table::Cluster, CLUSTER_WIDE, &[])
 }
 
+pub(crate) fn suspension() -> Vec<u8> {
+    key(Table::Suspension, CLUSTER_WIDE, &[])
+}
+
 pub(crate) fn counter(counter: Counter) -> Vec<u8> {
     let volume = match counter {
         Counter::LastInode
@@ -419,6 +423,14 @@ pub(crate) fn conversions(of_directories: bool) -> (Vec<u8>, Vec<u8>) {
 pub(crate) fn waiting_block(due_s: u64, block: &BlockId, inode: InodeId) -> Vec<u8> {
     let fields: [&[u8]; 4] = [&due_s.to_be_bytes(), &block.pool.0.to_be_bytes(), &block.hash.0, &inode.0.to_be_bytes()];
     key(Table::WaitingBlock, VOLUME, &fields)
+}
+
+pub(crate) fn disk_opening(disk: DiskId) -> Vec<u8> {
+    key(Table::DiskOpening, CLUSTER_WIDE, &[&disk.0.to_be_bytes()])
+}
+
+pub(crate) fn unchecked_disk(disk: DiskId) -> Vec<u8> {
+    key(Table::UncheckedDisk, CLUSTER_WIDE, &[&disk.0.to_be_bytes()])
 }
 
 pub(crate) fn disk_label(disk: DiskId) -> Vec<u8> {

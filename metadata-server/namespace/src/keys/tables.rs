@@ -112,6 +112,10 @@ pub(crate) enum Table {
     DiskLabel = 0x47,
     /// Cluster-wide: `{name}` → when the maintenance of the server ends.
     Maintenance = 0x48,
+    /// Cluster-wide: `{disk u32}` → the number of the disk's last opening.
+    DiskOpening = 0x49,
+    /// Cluster-wide: `{disk u32}` → the same number, for the disks that may lack blocks which no repair entry lists.
+    UncheckedDisk = 0x4a,
     /// Cluster-wide: `{role u8}{name}` → the revoked certificates.
     Revoked = 0x50,
     /// Cluster-wide: `{name}` → what a client's certificate authorizes.
@@ -164,11 +168,13 @@ pub(crate) enum Table {
     TrashTotals = 0xbb,
     /// `{directory}`: the directories whose subtrees bypass the trash.
     TrashExclusion = 0xbc,
+    /// Cluster-wide: the access lists that a restored or recovered group still lacks.
+    Suspension = 0xd0,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 76] = [
+    pub(crate) const ALL: [Self; 79] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -219,6 +225,8 @@ impl Table {
         Self::RemovedChunkNode,
         Self::DiskLabel,
         Self::Maintenance,
+        Self::DiskOpening,
+        Self::UncheckedDisk,
         Self::Revoked,
         Self::Granted,
         Self::Token,
@@ -245,6 +253,7 @@ impl Table {
         Self::TrashInode,
         Self::TrashTotals,
         Self::TrashExclusion,
+        Self::Suspension,
     ];
 }
 

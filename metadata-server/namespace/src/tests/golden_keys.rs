@@ -152,6 +152,8 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::weight(&Weighed::Server("a".into())), "45 00000000 01 61");
     assert_golden(&keys::weight(&Weighed::Disk(DiskId(5))), "45 00000000 02 00000005");
     assert_golden(&keys::removed_chunk_node(ChunkNodeId(9)), "46 00000000 00000009");
+    assert_golden(&keys::disk_opening(DiskId(5)), "49 00000000 00000005");
+    assert_golden(&keys::unchecked_disk(DiskId(5)), "4a 00000000 00000005");
 }
 
 #[test]
@@ -162,6 +164,11 @@ fn keys_of_the_trash_are_what_they_were() {
     assert_golden(&keys::trash_inode(InodeId(2)), "ba 00000001 0000000000000002");
     assert_golden(&keys::trash_totals(), "bb 00000001");
     assert_golden(&keys::trash_exclusion(InodeId(2)), "bc 00000001 0000000000000002");
+}
+
+#[test]
+fn the_key_of_a_suspension() {
+    assert_golden(&keys::suspension(), "d0 00000000");
 }
 
 #[test]

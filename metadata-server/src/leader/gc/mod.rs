@@ -3,6 +3,7 @@
 pub(crate) mod collection;
 pub(crate) mod collector;
 pub(crate) mod condemned_batches;
+pub(crate) mod disk_check;
 pub(crate) mod garbage;
 pub(crate) mod inventory;
 mod inventory_schedule;

@@ -27,7 +27,7 @@ use super::{rebalance, repair, repair_tasks};
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::Action;
-use crate::namespace::{cluster, missing, partition_blocks};
+use crate::namespace::{cluster, disk_checks, missing, partition_blocks};
 use crate::placement::{PlacementDisk, lacks_owner};
 use crate::storage::{ReadView, StorageError};
 
@@ -223,10 +223,11 @@ impl Backfill {
         // The view must include every command that was committed before this point, so that no entry of the repair
         // queue is missed.
         context.group.linearize().await?;
-        let owners = Owners::of(rebalance::placement_disks(context, leader)?);
+        let mut owners = Owners::of(rebalance::placement_disks(context, leader)?);
         let (shared, table) = (context.clone(), table.clone());
         read_state(move || {
             let view = shared.group.view();
+            owners.unchecked = disk_checks::unchecked(&*view)?.into_keys().collect();
             let mut finished = partitions;
             finished.retain(|partition| !owners.would_lose_replicas(table.row(*partition)));
             if cluster::repair_queue(&*view, None, 1)?.is_empty() {
@@ -285,24 +286,28 @@ pub(crate) struct Owners {
     eligible: BTreeSet<DiskId>,
     /// The eligible disks that were working according to a recent heartbeat.
     living: BTreeSet<DiskId>,
+    /// The disks that may lack blocks which the repair queue does not list.
+    unchecked: BTreeSet<DiskId>,
 }
 
 impl Owners {
     /// Takes the disks on which partitions may be placed.
     pub(crate) fn of(disks: Vec<PlacementDisk>) -> Self {
         let living = disks.iter().filter(|disk| disk.gains).map(|disk| disk.disk).collect();
-        Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
+        Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living, unchecked: BTreeSet::new() }
     }
 
     /// Returns whether the move must wait because finishing it now would lose a replica. This is the case if the move
-    /// drops a working owner while a destination disk is unresponsive. The move then waits until that disk returns, or
-    /// is considered lost and replaced. There is one exception. If the working owners are too few for a write quorum,
-    /// the partition is unwritable until the move finishes, so the move does not wait.
+    /// drops a working owner while a destination disk is unresponsive or unchecked. The move then waits until that disk
+    /// is back and checked, or is considered lost and replaced. There is one exception. If the working owners are too
+    /// few for a write quorum, the partition is unwritable until the move finishes, so the move does not wait.
     pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));
         let takes_writes = row.current.iter().filter(|disk| is_living(disk)).count() > row.current.len() / 2;
-        drops_live_owner && takes_writes && !row.next.iter().all(is_living)
+        drops_live_owner
+            && takes_writes
+            && row.next.iter().any(|disk| !is_living(disk) || self.unchecked.contains(disk))
     }
 
     /// Returns whether a new owner of the partition lacks a block that another owner has, as far as the leader knows.
@@ -326,7 +331,16 @@ impl Owners {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{row, table_of};
+    use crate::tests::{disk_on, row, table_of};
+
+    #[test]
+    fn a_move_drops_no_owner_while_a_destination_is_unchecked() {
+        let waits = |unchecked: u32| {
+            let owners = Owners::of((1..=3).map(|disk| disk_on(disk, disk)).collect());
+            Owners { unchecked: [DiskId(unchecked)].into(), ..owners }.would_lose_replicas(&row(&[1, 2], &[2, 3]))
+        };
+        assert_eq!([1, 2, 3].map(waits), [false, true, true]);
+    }
 
     #[test]
     fn moves_to_a_full_disk_have_their_own_share_of_the_queue() {

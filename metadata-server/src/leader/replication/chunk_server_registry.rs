@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
 use cairn_proto::partition_table::DiskLocation;
 use cairn_proto::protocol::chunk_control::DiskReport;
@@ -58,6 +59,8 @@ struct State {
     changed: Duration,
     /// A number that increases whenever the location of a disk may have changed.
     version: u64,
+    /// The time of the last command of the earlier leaders.
+    inherited: Timestamp,
 }
 
 /// A chunk server.
@@ -85,6 +88,8 @@ pub(crate) struct Server {
     pub(crate) last_space: BTreeMap<DiskId, DiskReport>,
     /// The sync latency of each of the server's disks, in microseconds.
     sync_micros: Vec<(DiskId, u32)>,
+    /// The time in the newest response that the server is known to have, once it has contacted this leader.
+    heard: Option<Timestamp>,
 }
 
 impl Server {
@@ -101,6 +106,7 @@ impl Server {
             reports,
             last_space,
             sync_micros,
+            heard: None,
         }
     }
 
@@ -315,6 +321,29 @@ impl ChunkServerRegistry {
             state.retire_others(node);
         }
         true
+    }
+
+    /// Records the time of the last command of the earlier leaders.
+    pub(crate) fn inherit(&self, last_command: Timestamp) {
+        self.state.lock().inherited = last_command;
+    }
+
+    /// Records the time in the newest response that a server has.
+    pub(crate) fn note_heard(&self, node: ChunkNodeId, heard: Timestamp) {
+        if let Some(server) = self.state.lock().servers.get_mut(&node) {
+            server.heard = Some(heard);
+        }
+    }
+
+    /// Returns whether a server whose newest response has the time `heard` may have gone back to an earlier state. A
+    /// new leader does not know what the server has heard. It trusts the server only if that was in contact with the
+    /// earlier leaders until their last command, to within `timeout` and one heartbeat.
+    pub(crate) fn may_have_gone_back(&self, node: ChunkNodeId, heard: Timestamp, timeout: Duration) -> bool {
+        let state = self.state.lock();
+        match state.servers.get(&node).and_then(|server| server.heard) {
+            Some(known) => heard < known,
+            None => heard.plus(timeout + Pace::of(state.servers.len()).heartbeat_interval()) < state.inherited,
+        }
     }
 
     /// Records the sync latencies that a server has reported for its disks.
@@ -600,6 +629,18 @@ mod tests {
         };
         assert_eq!([is_kept(5, 61), is_kept(5, 62), is_kept(100, 100), is_kept(100, 101)], [true, false, true, false]);
         assert!(registry.declare_lost(ChunkNodeId(1), SECOND, SECOND * 101) && !is_kept(200, 102));
+    }
+
+    #[test]
+    fn a_server_has_gone_back_if_it_has_forgotten_a_response_or_was_absent_before_the_election() {
+        let (registry, node) = (ChunkServerRegistry::default(), ChunkNodeId(1));
+        registry.update(vec![record(1, "a")], SECOND);
+        let at = |second: u32| Timestamp::default().plus(SECOND * second);
+        let is_back = |second: u32| registry.may_have_gone_back(node, at(second), SECOND * 3);
+        registry.inherit(at(100).plus(registry.pace().heartbeat_interval()));
+        assert_eq!([96, 97].map(is_back), [true, false]);
+        registry.note_heard(node, at(200));
+        assert_eq!([199, 200].map(is_back), [true, false]);
     }
 
     #[test]

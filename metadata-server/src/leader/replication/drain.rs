@@ -300,7 +300,9 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
     let lost = copies.blocks_by_copies.first().copied().unwrap_or(0);
     let few: u64 = copies.blocks_by_copies.iter().sum();
     if !count.have_reported || !copies.is_complete && few == 0 {
-        return Err(unavailable("the leader is still counting the replicas of blocks; try again later"));
+        return Err(unavailable(
+            "the leader is still counting the replicas of blocks, or checking a disk; try again later",
+        ));
     }
     if lost > 0 {
         return Err(invalid(format!(

@@ -4,7 +4,7 @@
 //! the result reflects what an administrator has just done to a disk. It then reads a limited number of records from
 //! one view of the state. Only a count that finishes within this limit is reported as complete. A longer count
 //! continues in the background ([`super::replica_count`]). Later requests include its numbers, but their results are
-//! still marked as incomplete.
+//! still marked as incomplete. So is every result while a working owner waits for its check.
 
 pub(crate) mod stored_data;
 
@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::pool_use::PoolUse;
 use super::tally::{DiskView, Tally};
-use crate::leader::context::{Context, read_state};
-use crate::namespace::{folder_pools, waiting_blocks};
+use crate::leader::context::{Context, broken, read_state};
+use crate::namespace::{disk_checks, folder_pools, waiting_blocks};
 
 /// A count waits for the next reports of all servers for at most the interval of their heartbeats and this margin.
 const REPORTS_MARGIN: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ pub(crate) struct ReplicaCounter {
 
 /// The state of a replica count after its first step has run.
 pub(crate) struct Count {
-    /// Whether all servers had reported, apart from those that are considered down.
+    /// Whether the [`Observation`] was complete.
     pub(super) have_reported: bool,
     pub(super) tally: Tally,
     pub(crate) result: Redundancy,
@@ -106,7 +106,7 @@ impl ReplicaCounter {
     }
 
     /// Determines which disks are present. First waits, for a limited time, until every server has reported after
-    /// `since`.
+    /// `since`, and the working owners have been checked.
     pub(crate) async fn observe(
         &self,
         context: &Context,
@@ -115,16 +115,24 @@ impl ReplicaCounter {
     ) -> Result<Observation, ServiceError> {
         let (timeout, now) = (context.options.timings.chunk_timeout, || context.clock.monotonic());
         let until = now() + chunk_servers.pace().heartbeat_interval() + REPORTS_MARGIN;
-        let have_reported = |table: &PartitionTable| {
-            chunk_servers.have_reported(since, timeout, |disk| table.disks.contains_key(&disk), now())
+        let is_known = |table: &PartitionTable| -> Result<bool, ServiceError> {
+            if !chunk_servers.have_reported(since, timeout, |disk| table.disks.contains_key(&disk), now()) {
+                return Ok(false);
+            }
+            let mut unchecked = disk_checks::unchecked(&*context.group.view()).map_err(broken)?;
+            unchecked.retain(|disk, _| table.disks.contains_key(disk));
+            Ok(unchecked.is_empty()
+                || !chunk_servers.live_disks(timeout, now()).iter().any(|disk| unchecked.contains_key(disk)))
         };
-        while !have_reported(&*context.partition_table()?) && now() < until {
+        while !is_known(&*context.partition_table()?)? && now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         context.group.linearize().await?;
         let (begun, table) = (now(), context.partition_table()?);
-        let is_complete = have_reported(&table);
+        let was_known = is_known(&table)?;
         let mut present = chunk_servers.live_disks(timeout, begun);
+        // An unchecked disk may have appeared since the first test.
+        let is_complete = was_known && is_known(&table)?;
         if chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), begun) {
             // A server that has not sent its first report yet is not counted as lost.
             present.extend(chunk_servers.working_disks());
@@ -139,7 +147,8 @@ impl ReplicaCounter {
 
 /// The state of the disks at one point in time.
 pub(crate) struct Observation {
-    /// Whether all servers have reported, apart from those that are considered down.
+    /// Whether all servers have reported, apart from those that are considered down, and no working owner waits for
+    /// its check.
     pub(crate) is_complete: bool,
     pub(crate) disk_view: DiskView,
 }

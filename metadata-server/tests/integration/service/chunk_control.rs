@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle};
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{
     ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId, RequestId, TableEpoch,
@@ -28,7 +29,7 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, Node
 use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::chunk_control::{
-    ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask,
+    ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask, Seal,
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::programs::Program;
@@ -69,6 +70,8 @@ pub(crate) struct Replicas {
     /// The free space that heartbeats report.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) blocks: Mutex<BTreeMap<BlockId, Generation>>,
+    /// Whether the disk refuses to list its blocks, so that no check of it ends.
+    is_unlisted: AtomicBool,
 }
 
 impl Replicas {
@@ -119,6 +122,9 @@ impl RequestHandler for Replicas {
             ChunkRequest::Held { blocks, .. } => {
                 ChunkReply::Held(blocks.into_iter().map(|(block, at_least)| self.raise(block, at_least)).collect())
             }
+            ChunkRequest::Inventory { .. } if self.is_unlisted.load(SeqCst) => {
+                return Err(ServiceError::Unavailable { reason: "on purpose".to_owned() });
+            }
             ChunkRequest::Inventory { after, limit, .. } => self.list(after, limit),
             ChunkRequest::Describe => ChunkReply::Described(Program::own(None)),
             ChunkRequest::Compression => ChunkReply::Compression(Default::default()),
@@ -146,8 +152,11 @@ pub(crate) fn heartbeat(node: ChunkNodeId, incarnation: Incarnation, disks: Vec<
     Heartbeat { node, incarnation, table: TableEpoch(0), disks, damaged: vec![], repaired: vec![] }
 }
 
+/// No leader takes this time for an outdated one.
+const LATEST: Timestamp = Timestamp { seconds: i64::MAX, nanos: 0 };
+
 pub(crate) fn sent_from(address: SocketAddr, heartbeat: Heartbeat) -> ChunkControlRequest {
-    ChunkControlRequest::Heartbeat { address, sync_micros: Vec::new(), heartbeat }
+    ChunkControlRequest::Heartbeat { address, sync_micros: Vec::new(), heartbeat, heard: LATEST }
 }
 
 /// Starts a group of one with a mount and three chunk servers, and waits for the first table.
@@ -177,6 +186,7 @@ async fn listen(
         failure: Mutex::default(),
         free_bytes: AtomicU64::new(CAPACITY / 2),
         blocks: Mutex::default(),
+        is_unlisted: AtomicBool::new(false),
     });
     // The address may be in use for a moment after its last server has ended.
     let endpoint =
@@ -251,6 +261,15 @@ impl ChunkServer {
             }
         });
         Ok(Self { client, registration, node, disk, replicas, endpoint, tasks, damaged_blocks, turn, _beats: beats })
+    }
+
+    /// Announces the disk with a seal, and returns a seal that a clean stop would write.
+    async fn open_disk(&self, found: Option<Seal>) -> Seal {
+        let (node, address, disks) = (self.node, self.registration.address, vec![(self.disk, found)]);
+        match self.client.control(ChunkControlRequest::OpenDisks { node, address, disks }).await.unwrap() {
+            ChunkControlReply::DisksOpened(seal) => Seal { heard: LATEST, ..seal },
+            other => panic!("{other:?}"),
+        }
     }
 
     /// The process ends; what it was is left.
@@ -614,6 +633,69 @@ async fn a_move_can_be_confirmed_only_while_the_old_address_is_silent() {
     }
     assert!(listed().await.is_empty());
     assert!(matches!(register().await, Ok(ChunkControlReply::Registered { node: same, .. }) if same == node));
+    cluster.stop().await;
+}
+
+/// Returns whether the leader knows all replicas, for `status` and for `may-stop` of a server.
+async fn is_known(admin: &Client, without: ChunkNodeId) -> [bool; 2] {
+    let count = admin.report(typed!(AdminRequest::Redundancy)).await;
+    let availability = admin.report(typed!(AdminRequest::Availability { without: vec![without] })).await;
+    [count.is_complete, availability.is_complete]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_without_its_last_seal_counts_under_no_leader_until_it_is_checked() {
+    let timings = ServiceTimings { chunk_timeout: Duration::from_secs(3600), ..patient() };
+    let (mut cluster, mount, servers) = with_three_servers(timings).await;
+    let (admin, server, other) = (cluster.client(Role::Admin, "root"), &servers[0], servers[1].node);
+    let until_known =
+        || until("a complete count", || async { (is_known(&admin, other).await == [true; 2]).then_some(()) });
+    // This is the first start after an upgrade.
+    let old = server.open_disk(None).await;
+    until_known().await;
+
+    server.replicas.is_unlisted.store(true, SeqCst);
+    server.open_disk(Some(old)).await;
+    until_known().await;
+    let inode = mount.create("f", None).await;
+    mount.mutate(commit(inode, 0, block(0), vec![], 1)).await.unwrap();
+    let newest = server.open_disk(Some(old)).await;
+    assert_eq!(is_known(&admin, other).await, [false; 2]);
+
+    cluster.stop_node(0).await;
+    cluster.start_node(0).await;
+    cluster.leader().await;
+    server.open_disk(Some(newest)).await;
+    for server in &servers {
+        server.report(vec![], vec![], 0).await;
+    }
+    assert_eq!(is_known(&admin, other).await, [false; 2]);
+    server.replicas.is_unlisted.store(false, SeqCst);
+    until_known().await;
+    assert_eq!(server.tasks().await[0].block, block(0));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_is_resumed_from_a_snapshot_must_register_again_under_any_leader() {
+    let mut cluster = Cluster::start(1, quick()).await;
+    let (client, was, node, disk) = ChunkServer::start(&cluster, "c1").await.stop().await;
+    let (address, incarnation, client) = (was.address, was.incarnation, &client);
+    let send = |heard: Timestamp| async move {
+        let heartbeat = heartbeat(node, incarnation, vec![report_of(disk, 0)]);
+        let request = ChunkControlRequest::Heartbeat { address, sync_micros: Vec::new(), heartbeat, heard };
+        match client.control(request).await.unwrap() {
+            ChunkControlReply::Heard { register, time, .. } => (register, time),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (must_register, time) = send(LATEST).await;
+    assert!(!must_register && send(time).await.0);
+    cluster.stop_node(0).await;
+    cluster.start_node(0).await;
+    cluster.leader().await;
+    assert!(send(Timestamp { seconds: time.seconds - 3600, ..time }).await.0);
+    assert!(!send(time).await.0, "the server was there until the earlier leader's last command");
     cluster.stop().await;
 }
 

@@ -54,7 +54,8 @@ pub(super) fn add_few(report: &Report, findings: &mut Vec<Finding>) {
     }
     if report.copies.as_ref().is_some_and(|copies| !copies.counted) {
         let text = "it is not known yet whether all blocks are fully replicated: the replicas are being counted.";
-        let action = "check again in a few seconds; counting takes longer in a large cluster with a server down";
+        let action = "check again in a few seconds; counting takes longer in a large cluster with a server down, and \
+                      while the leader checks disks that have returned from a crash or an older image";
         findings.push(Finding::new("copies-unknown", Severity::Degraded, Vec::new(), text, action));
     }
 }

@@ -120,8 +120,12 @@ pub struct MountSettings {
     pub cache: CacheLimits,
     /// How long the client must be unused before it stops renewing its leases. With `None`, it never stops.
     pub idle_after: Option<Duration>,
-    /// The timeout of one request from the kernel.
+    /// The timeout of one attempt at a call.
     pub call_timeout: Duration,
+    /// Whether a request from the kernel is repeated until the cluster responds, as on a hard mount of NFS. Otherwise it
+    /// fails after `call_timeout`, as the calls of a [`Client`](crate::api::Client) always do. `cairn-mount` sets this
+    /// by default.
+    pub is_hard: bool,
     /// The local directory in which the client saves acknowledged changes that it could not store. With `None`, the
     /// client only reports such changes.
     pub recovery_directory: Option<PathBuf>,
@@ -177,6 +181,7 @@ impl Default for MountSettings {
             cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
             idle_after: Some(limits::IDLE_AFTER),
             call_timeout: limits::CALL_TIMEOUT,
+            is_hard: false,
             recovery_directory: None,
         }
     }

@@ -22,7 +22,7 @@ pub(crate) const LIMITS: [&str; 3] = ["read_limit", "write_limit", "op_limit"];
 /// The mount options that set a client's memory, in MiB, each with its minimum.
 const MEMORY_OPTIONS: [(&str, u64); 2] = [("dirty_limit_mib", MIN_DIRTY_LIMIT_MIB), ("read_memory_mib", 1)];
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
-const OPTIONS: [(&str, Option<&str>); 15] = [
+const OPTIONS: [(&str, Option<&str>); 17] = [
     ("ro", Some(READ_ONLY)),
     ("noatime", Some("--noatime")),
     ("strictatime", Some("--strictatime")),
@@ -34,6 +34,8 @@ const OPTIONS: [(&str, Option<&str>); 15] = [
     ("nocache", Some("--nocache")),
     ("nocompress", Some("--nocompress")),
     (IDMAP, Some(IDMAP_FLAG)),
+    ("hard", Some("--hard")),
+    ("soft", Some("--soft")),
     ("rw", None),
     ("relatime", None),
     ("nosuid", None),
@@ -124,6 +126,9 @@ impl Access {
         if flags.contains("--noatime") && flags.contains("--strictatime") {
             return unsupported("the mount options noatime and strictatime exclude each other; remove one");
         }
+        if flags.contains("--hard") && flags.contains("--soft") {
+            return unsupported("the mount options hard and soft exclude each other; remove one");
+        }
         if only_reads(capability) {
             flags.insert(READ_ONLY.to_owned());
         }
@@ -206,7 +211,7 @@ mod tests {
         assert_eq!([0, 1, 2, 3, 4, 5, 6, 7, 8].map(summary), expected);
         let flags = access(5, "nosuid,dirsync ro ro", "").unwrap().flags;
         assert_eq!(Vec::from_iter(flags), ["--delay-names=false", "--read-only"]);
-        for options in ["suid", "dev", "--config=x", "noatime strictatime"] {
+        for options in ["suid", "dev", "--config=x", "noatime strictatime", "hard soft"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
     }

@@ -1,5 +1,6 @@
 //! The command line of `cairn-mount`.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use cairn_runtime::help_text::examples;
 use cairn_runtime::rate_options::{self, Rates};
 use cairn_runtime::unit::Unit;
 use cairn_runtime::{address, cache_options};
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 
 /// Mount a Cairn cluster as an ordinary directory.
 #[derive(Debug, Parser)]
@@ -100,10 +102,18 @@ pub struct Arguments {
     #[arg(long, default_value_t = limits::IDLE_AFTER.as_secs(), value_name = "SECONDS", help_heading = "Caching")]
     #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=86_400))]
     pub idle_after_s: u64,
-    /// Fail a file system call with ETIMEDOUT after this many seconds without progress. The minimum is 1
-    #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
-    #[arg(value_parser = Unit::Seconds.parser::<u64>(1..=u32::MAX.into()))]
-    pub call_timeout_s: u64,
+    /// Let calls wait for the cluster through an outage of any length. This is the default
+    #[arg(long, overrides_with = "hard", help_heading = "Network")]
+    pub hard: bool,
+    /// Fail a call with ETIMEDOUT after 30 seconds without progress, or after the time of --call-timeout-s. A page fault
+    /// then raises SIGBUS
+    #[arg(long, overrides_with = "soft", help_heading = "Network")]
+    pub soft: bool,
+    /// Fail a call with ETIMEDOUT after this many seconds without progress. 0 means no timeout, like --hard [default: 0,
+    /// or 30 with --soft]
+    #[arg(long, value_name = "SECONDS", help_heading = "Network")]
+    #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=u32::MAX.into()))]
+    pub call_timeout_s: Option<u64>,
     /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do
     /// not count. 0 means no limit
     #[arg(long, default_value_t = 0, value_name = "RATE", help_heading = "Rate limits")]
@@ -209,6 +219,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// Parses a command line, which begins with the name of the program. Contradictory flags are refused.
+    pub fn from_line(line: &[OsString]) -> Result<Self, clap::Error> {
+        let arguments = Self::try_parse_from(line)?;
+        let contradiction = match (arguments.hard, arguments.soft, arguments.call_timeout_s) {
+            (true, true, _) => "hard and soft contradict each other",
+            (true, _, Some(1..)) => "hard means no timeout, which contradicts a call timeout above 0",
+            (_, true, Some(0)) => "a call timeout of 0 means no timeout, which contradicts soft",
+            _ => return Ok(arguments),
+        };
+        Err(Self::command().error(ErrorKind::ArgumentConflict, format!("{contradiction}; remove one of them")))
+    }
+
     /// Returns whether the client is useless without a handover socket.
     pub fn needs_handover_socket(&self) -> bool {
         self.handover_socket.is_some() || self.supervised
@@ -229,11 +251,13 @@ impl Arguments {
 
     /// Returns the settings of the file system.
     pub fn settings(&self) -> MountSettings {
+        let call_timeout = self.call_timeout_s.filter(|seconds| *seconds > 0).map(Duration::from_secs);
         MountSettings {
             dirty_limit_bytes: self.dirty_limit_mib << 20,
             read_memory_bytes: (self.read_memory_mib as usize) << 20,
             kernel_read_ahead_kib: self.read_ahead_kb,
-            call_timeout: Duration::from_secs(self.call_timeout_s),
+            call_timeout: call_timeout.unwrap_or(limits::CALL_TIMEOUT),
+            is_hard: !self.soft && call_timeout.is_none(),
             idle_after: (self.idle_after_s > 0).then(|| Duration::from_secs(self.idle_after_s)),
             relatime: Relatime::new(!self.noatime && !self.read_only),
             access_rule: if self.strictatime { AccessRule::Strict } else { AccessRule::Relative },
@@ -273,7 +297,7 @@ mod tests {
 
     fn settings(flags: &str) -> Option<MountSettings> {
         let line = format!("cairn-mount --config=c {flags} /mnt");
-        Some(Arguments::try_parse_from(line.split_whitespace()).ok()?.settings())
+        Some(Arguments::from_line(&Vec::from_iter(line.split_whitespace().map(OsString::from))).ok()?.settings())
     }
 
     #[test]
@@ -289,7 +313,17 @@ mod tests {
         let buffer = |mib: u64| Some(settings(&format!("--dirty-limit-mib={mib}"))?.dirty_limit_bytes >> 20);
         assert_eq!([7, 8, most, most + 1].map(buffer), [None, Some(8), Some(most), None]);
         let timeout = |seconds: u64| Some(settings(&format!("--call-timeout-s={seconds}"))?.call_timeout.as_secs());
-        assert_eq!([0, 1, most, most + 1].map(timeout), [None, Some(1), Some(most), None]);
+        assert_eq!([1, most, most + 1].map(timeout), [Some(1), Some(most), None]);
+    }
+
+    #[test]
+    fn a_mount_is_hard_unless_it_has_a_timeout_and_contradictions_are_refused() {
+        let timeout = |flags| settings(flags).map(|it| (!it.is_hard).then_some(it.call_timeout.as_secs()));
+        let hard = ["", "--hard", "--hard --hard", "--call-timeout-s=0", "--hard --call-timeout-s=0"];
+        assert_eq!(hard.map(timeout), [Some(None); 5]);
+        let soft = ["--soft", "--call-timeout-s=5", "--soft --call-timeout-s=1"];
+        assert_eq!(soft.map(timeout), [Some(Some(30)), Some(Some(5)), Some(Some(1))]);
+        assert_eq!(["--hard --soft", "--hard --call-timeout-s=1", "--soft --call-timeout-s=0"].map(timeout), [None; 3]);
     }
 
     #[test]

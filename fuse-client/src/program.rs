@@ -32,7 +32,6 @@ use cairn_runtime::mount_control::{self, Ending};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::metric_names;
 use cairn_runtime::{config, descriptor_store, listen_address, mount_table, telemetry, workers};
-use clap::Parser;
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
@@ -68,7 +67,7 @@ pub fn main() -> ExitCode {
     if let Some(work) = called.first().and_then(|name| mount_helper::called_as(name)) {
         return work(called);
     }
-    let arguments = Arguments::parse_from(&called);
+    let arguments = Arguments::from_line(&called).unwrap_or_else(|error| error.exit());
     if let Some(files) = arguments.cached_files {
         Tunables::with_cached_files(files).install_for_process();
     }
@@ -214,7 +213,8 @@ fn supervise(file: &Path, arguments: Arguments, command: OwnCommand) -> ExitCode
     let supervising = async {
         // SAFETY: This is the only call.
         let stored = unsafe { descriptor_store::take() }?;
-        Supervisor::new(command, arguments.mount_point, arguments.handover_socket)?.run(stored).await
+        let is_hard = arguments.settings().is_hard;
+        Supervisor::new(command, arguments.mount_point, arguments.handover_socket, is_hard)?.run(stored).await
     };
     on_this_thread(supervising).map(ExitCode::from).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot supervise the client");

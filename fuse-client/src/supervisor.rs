@@ -42,6 +42,8 @@ pub struct Supervisor {
     mount_point: PathBuf,
     /// The client's socket, if it was given or has been found.
     socket: Option<PathBuf>,
+    /// Whether a successor may wait for the cluster for any length of time.
+    is_hard: bool,
     signals: Signals,
     /// When this process was told to stop.
     stopping: Option<Instant>,
@@ -56,8 +58,8 @@ enum Started {
 
 impl Supervisor {
     /// Creates a supervisor. Must be called inside a runtime.
-    pub fn new(command: OwnCommand, mount_point: PathBuf, socket: Option<PathBuf>) -> io::Result<Self> {
-        Ok(Self { command, mount_point, socket, signals: Signals::new(true)?, stopping: None })
+    pub fn new(command: OwnCommand, mount_point: PathBuf, socket: Option<PathBuf>, is_hard: bool) -> io::Result<Self> {
+        Ok(Self { command, mount_point, socket, is_hard, signals: Signals::new(true)?, stopping: None })
     }
 
     /// Supervises the mount until it ends, and returns the exit status. `stored` has the descriptors that a previous
@@ -147,10 +149,11 @@ impl Supervisor {
         })
     }
 
-    /// Starts successors until one of them serves the mount, for at most [`SUCCESSOR_TIMEOUT`].
+    /// Starts successors until one of them serves the mount, for at most [`SUCCESSOR_TIMEOUT`]. On a hard mount, one
+    /// that is running by then may continue, because it gives up by itself unless it waits for the cluster.
     async fn start_successor(&mut self, held: HeldMount) -> io::Result<Started> {
         tracing::warn!("the mount has no client; starting a successor");
-        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        let (deadline, is_hard) = (Instant::now() + SUCCESSOR_TIMEOUT, self.is_hard);
         let watchdog = service_notify::watch(Vec::new());
         let mut started = Started::Failed(1);
         let may_try = |stopping: Option<Instant>| stopping.is_none_or(|since| since.elapsed() < STORE_TIMEOUT);
@@ -158,7 +161,7 @@ impl Supervisor {
             match self.spawn(Some(&held)) {
                 Ok(mut client) => tokio::select! {
                     result = self.until_serving(&mut client, true) => started = result?,
-                    () = sleep_until(deadline) => client.kill()?,
+                    () = sleep_until(deadline), if !is_hard => client.kill()?,
                 },
                 Err(error) => tracing::error!(%error, "cannot start a successor"),
             }

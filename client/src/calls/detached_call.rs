@@ -21,27 +21,35 @@ use crate::cluster::ClientError;
 /// cluster. A large file on a low-bandwidth link can therefore take as long as it needs.
 #[derive(Clone)]
 pub struct Bound {
-    limit: Duration,
+    /// `None` means that the timeout never expires.
+    limit: Option<Duration>,
     transport: Option<Arc<dyn Transport>>,
 }
 
 impl Bound {
     /// Creates a timeout. If `transport` is `None`, transfers do not extend it.
     pub fn new(limit: Duration, transport: Option<Arc<dyn Transport>>) -> Self {
-        Self { limit, transport }
+        Self { limit: Some(limit), transport }
     }
 
     /// Returns a copy of this timeout with a different, typically shorter, limit.
     #[must_use]
     pub fn of(&self, limit: Duration) -> Self {
-        Self { limit, ..self.clone() }
+        Self { limit: Some(limit), ..self.clone() }
+    }
+
+    /// Returns a timeout that never expires if `is_lifted` is true, and otherwise this one.
+    #[must_use]
+    pub(crate) fn lifted_if(self, is_lifted: bool) -> Self {
+        Self { limit: self.limit.filter(|_| !is_lifted), ..self }
     }
 
     /// Waits for `work`. Returns `None` if the timeout expires first.
     pub async fn wait<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let Some(limit) = self.limit else { return Some(work.await) };
         match &self.transport {
-            Some(transport) => TransferTimeout::new(&**transport, None, self.limit).wait(work).await,
-            None => cairn_runtime::pauses::timeout(self.limit, work).await,
+            Some(transport) => TransferTimeout::new(&**transport, None, limit).wait(work).await,
+            None => cairn_runtime::pauses::timeout(limit, work).await,
         }
     }
 }
@@ -59,7 +67,7 @@ pub(crate) async fn with_new_deadline<T>(bound: &Bound, call: impl Future<Output
     if let Some(result) = bound.wait(&mut call).await {
         return result;
     }
-    deadline.pass(bound.limit);
+    deadline.pass(bound.limit.unwrap_or_default());
     expired();
     call.await
 }
@@ -76,7 +84,8 @@ pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'st
     spawn_eagerly(what, async move {
         let mut answer_to = Some(answer_to);
         let mut send = |result| answer_to.take().map(|to| to.send(result));
-        let result = with_new_deadline(&bound, call, || drop(send(Err(timed_out(what, bound.limit))))).await;
+        let waited = bound.limit.unwrap_or_default();
+        let result = with_new_deadline(&bound, call, || drop(send(Err(timed_out(what, waited))))).await;
         send(result.map(|value| Unclaimed(Some(value), Some(Box::new(move |value| Box::pin(undo(value)))))));
     });
     let panicked = || ClientError::Protocol { reason: format!("{what}: the call panicked") };

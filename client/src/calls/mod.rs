@@ -5,5 +5,6 @@ pub mod context;
 pub mod detached_call;
 pub mod errno;
 pub(crate) mod order;
+pub(crate) mod outcomes;
 pub mod release_task;
 pub(crate) mod renamed_inodes;

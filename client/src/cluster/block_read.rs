@@ -34,7 +34,8 @@ impl ChunkClient {
         let waited = self.shared.settings.call_timeout;
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
         let mut backoff = BACKOFF;
-        let mut rounds_with_all_bad = 0;
+        // Whether all replicas were bad in an earlier round, and the leader has confirmed the table since.
+        let mut is_confirmed = false;
         loop {
             let table = self.shared.tables.table();
             let round = match block.pool.code() {
@@ -65,29 +66,31 @@ impl ChunkClient {
                     (said.join("; "), all_bad)
                 }
             };
-            if all_bad {
-                rounds_with_all_bad += 1;
-                if rounds_with_all_bad > 1 {
-                    return Err(ClientError::NoReplica { block, tried });
-                }
+            if all_bad && is_confirmed {
+                return Err(ClientError::NoReplica { block, tried });
             }
             let left = time_limit.left();
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
-            let delay = backoff.next_delay().min(left);
+            let (is_first, delay) = (backoff == BACKOFF, backoff.next_delay().min(left));
             // If every owner reported a bad replica, the client retries without a delay, because only a newer partition
             // table can help.
             if !all_bad {
-                tracing::warn!(%request, %block, tried, "no replica has answered yet");
+                if is_first {
+                    tracing::warn!(%request, %block, tried, "no replica has answered yet");
+                }
                 tokio::time::sleep(delay).await;
             }
             let left = time_limit.left();
-            if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
-                match error {
-                    ClientError::SessionEnded { .. } | ClientError::Refused { .. } => return Err(error),
-                    other => tracing::debug!(%request, error = %other, "cannot fetch a newer partition table"),
+            match tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
+                Ok(Ok(_)) => is_confirmed |= all_bad,
+                Ok(Err(error @ (ClientError::SessionEnded { .. } | ClientError::Refused { .. }))) => return Err(error),
+                Ok(Err(error)) => {
+                    tracing::debug!(%request, %error, "cannot fetch a newer partition table");
+                    tokio::time::sleep(delay).await;
                 }
+                Err(_) => {}
             }
         }
     }

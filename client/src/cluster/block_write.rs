@@ -169,7 +169,9 @@ impl ChunkClient {
                 });
             }
             if pause {
-                tracing::warn!(%request, %block, tried = ?put.tried, "no write quorum yet");
+                if backoff == BACKOFF {
+                    tracing::warn!(%request, %block, tried = ?put.tried, "no write quorum yet");
+                }
                 tokio::time::sleep(backoff.next_delay().min(left)).await;
             }
             // After a rejected commit, the client fetches a newer partition table without a delay. Before every further

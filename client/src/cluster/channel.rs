@@ -1,6 +1,7 @@
 //! Sends the requests of a session to the current leader, with the inode numbers translated for the client's root.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use cairn_net::membership::leader_route::LeaderRoute;
 use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::codec::{self, CodecError};
 use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::errors::MIGRATING;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_proto::protocol::{Service, ServiceError, Typed};
 use cairn_proto::rooted_ids::with_chosen_root;
@@ -81,7 +83,9 @@ impl Channel {
         let call = self.encode(request, message, self.settings.attempt_timeout);
         let call = call.map_err(|error| ClientError::Protocol { reason: format!("{what}: {error}") })?;
         let decode = |bytes: &[u8]| with_chosen_root(self.root(), || codec::decode(bytes));
+        let has_met_migration = AtomicBool::new(false);
         let on_retry = |tried: &str| {
+            has_met_migration.fetch_or(tried.contains(MIGRATING), Ordering::Relaxed);
             metrics::counter!(MOUNT_FAILOVERS, "kind" => "metadata").increment(1);
             tracing::debug!(%request, what, tried, "a request to a metadata server failed");
         };
@@ -95,6 +99,10 @@ impl Channel {
             match self.leader.call(call.clone(), urgency, deadline + paused, decode, on_retry).await {
                 Err(LeaderError::TimedOut { .. }) if !is_renewal && stopwatch.paused() > paused => {
                     paused = stopwatch.paused();
+                }
+                // The last attempt may have gone to a follower.
+                Err(LeaderError::TimedOut { waited, .. }) if has_met_migration.load(Ordering::Relaxed) => {
+                    return Err(ClientError::TimedOut { what, waited, tried: MIGRATING.to_owned() });
                 }
                 reply => return reply.map_err(|error| ClientError::of_call(what, error)),
             }
@@ -174,6 +182,17 @@ mod tests {
         let settings = MetadataClientSettings::new(vec![address(1)], "test".into());
         let result = call(&Channel::to_known_servers(transport, settings).unwrap(), Duration::from_secs(10)).await;
         assert_eq!(result, Err(ClientError::Refused { reason: other_protocol(address(1)).to_string() }));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_names_a_migration_whichever_server_was_tried_last() {
+        let transport = FakeTransport::answering(|_, _: MetadataRequest| {
+            Err::<MetadataReply, _>(ServiceError::Unavailable { reason: MIGRATING.to_owned() })
+        });
+        transport.set_fault(address(2), Fault::Hangs);
+        let settings = MetadataClientSettings::new(vec![address(1), address(2)], "test".into());
+        let result = call(&Channel::to_known_servers(transport, settings).unwrap(), Duration::from_secs(1)).await;
+        assert!(matches!(&result, Err(ClientError::TimedOut { tried, .. }) if tried == MIGRATING), "{result:?}");
     }
 
     /// During a failover, calls try one server after another. A server that a call has abandoned may be the next

@@ -25,7 +25,7 @@ use super::session_tasks;
 use super::slot_pool::SlotPool;
 use super::space_reservation::SpaceReservation;
 use super::succession;
-use crate::handover::{Record, Remains, SavedSession, SessionKey};
+use crate::handover::{Record, Remains, SavedSession, SentMutation, SessionKey};
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::clock::Clock;
@@ -206,6 +206,11 @@ impl MetadataClient {
     /// Returns what identifies the session to another process.
     pub(crate) fn key(&self) -> SessionKey {
         SessionKey { id: self.session.id, epoch: self.session.epoch, root: self.session.channel.root() }
+    }
+
+    /// Returns the recorded mutations that may have no response. The list is complete once the session has ended.
+    pub(crate) fn sent_mutations(&self) -> Vec<SentMutation> {
+        self.session.sent.lock().values().cloned().collect()
     }
 
     /// If no mutation is in flight, stops sending requests and returns the state of the session.

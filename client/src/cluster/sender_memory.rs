@@ -6,6 +6,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Covered, Stamp, TakenFor};
 
 use super::ClientError;
+use crate::handover::SentMutation;
 
 /// The cache of the client that sends a mutation. The client does not use a suspended entry until the response to the
 /// mutation has arrived.
@@ -36,6 +37,11 @@ pub trait SenderMemory: Send + Sync + 'static {
     /// Fails if the sender no longer wants the mutation. It is asked only while no attempt can take effect.
     fn check_wanted(&self) -> Result<(), ClientError> {
         Ok(())
+    }
+
+    /// Returns the record of the mutation, if the sender needs its outcome even after the end of the session.
+    fn record(&self) -> Option<&SentMutation> {
+        None
     }
 
     /// Tells the sender the stamp of the mutation, before the mutation is first sent with it.

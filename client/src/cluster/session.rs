@@ -1,6 +1,7 @@
 //! The state of an open session, which the metadata client shares with its background tasks. The session sends calls to
 //! the leader, retries mutations until their outcome is known, and caches the partition table.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use cairn_proto::protocol::metadata::{
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::table_changes::TableUpdate;
 use cairn_proto::{limits, typed};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -28,6 +30,7 @@ use super::sender_memory::{NoCache, SenderMemory};
 use super::slot_pool::{Slot, SlotClass, SlotPool};
 use super::space_reservation::SpaceReservation;
 use super::wakes::{Wake, Wakes};
+use crate::handover::{Fate, SentMutation};
 
 /// The delay after a renewal that has got no response.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -80,6 +83,8 @@ pub(super) struct Session {
     pub(super) renew_now: Notify,
     pub(super) table_fetch: tokio::sync::Mutex<()>,
     pub(super) slots: SlotPool,
+    /// The latest recorded mutation of each request slot.
+    pub(super) sent: Mutex<BTreeMap<u16, SentMutation>>,
     /// The calls that the leader may tell to wait.
     pub(super) wakes: Wakes,
     pub(super) load: Arc<LoadMeter>,
@@ -111,6 +116,7 @@ impl Session {
             renew_now: Notify::new(),
             table_fetch: tokio::sync::Mutex::new(()),
             slots,
+            sent: Mutex::default(),
             wakes: Wakes::default(),
             load: Arc::default(),
             idleness: Idleness::default(),
@@ -229,6 +235,10 @@ impl Session {
                 return Err(error);
             }
             let result = self.settle(request, &slot, mutation, memory, &mut wake).await;
+            // After a success, the sender records the result.
+            if let Some(record) = memory.record().filter(|_| result.is_ok()) {
+                record.set(Fate::NotApplied);
+            }
             let has_succeeded = |changed: &Option<Changed>| changed.as_ref().is_some_and(|it| it.result.is_ok());
             memory.is_settled(result.as_ref().ok().map(has_succeeded));
             self.release(request, slot, result.as_ref().err());
@@ -269,6 +279,9 @@ impl Session {
     ) -> Result<Option<Changed>, ClientError> {
         let stamp = Stamp { session: self.id, epoch: self.epoch, slot: slot.id, sequence: slot.sequence };
         memory.is_stamped(stamp);
+        if let Some(record) = memory.record() {
+            self.note_sent(stamp, record);
+        }
         loop {
             if let Some(changed) = self.send(request, stamp, mutation, memory).await? {
                 return Ok(Some(changed));
@@ -279,6 +292,16 @@ impl Session {
                 return Ok(None);
             }
             wake.wait(self.next_attempt()).await;
+        }
+    }
+
+    /// Leaves a mutation to the successor in case it gets no response. A session that has ended sends nothing, and hands
+    /// out the stamps of other mutations that may have been applied.
+    fn note_sent(&self, stamp: Stamp, record: &SentMutation) {
+        let mut sent = self.sent.lock();
+        if !*self.ended.borrow() {
+            record.set(Fate::Open(stamp));
+            sent.insert(stamp.slot.0, record.clone());
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::idle_period::{self, Disuse};
@@ -25,6 +26,8 @@ use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 /// The maximum time for which the leader delays its response to a poll while there are no events. This time is shorter
 /// than the attempt timeout, so that the client can distinguish an idle leader from a dead leader.
 const POLL_WAIT: Duration = Duration::from_millis(1000);
+/// The shortest interval between two warnings about failed renewals.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay after a failed poll.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -58,6 +61,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     let mut announced = LeaseGeneration(0);
     let mut route = session.channel.route().subscribe();
     let mut disuse = Disuse::new(&session);
+    let mut warned = None::<Instant>;
     loop {
         if !session.idleness.is_awake() {
             announced = idle_period::wake(&session).await.unwrap_or(announced);
@@ -99,7 +103,11 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                 }
             }
             Err(ClientError::SessionEnded { .. }) => return,
-            Err(error) => tracing::warn!(%error, "the session could not be renewed"),
+            Err(_) if warned.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) => {}
+            Err(error) => {
+                warned = Some(Instant::now());
+                tracing::warn!(%error, "the session could not be renewed");
+            }
         }
         route.mark_unchanged();
         tokio::select! {

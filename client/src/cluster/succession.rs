@@ -3,18 +3,23 @@
 
 use std::cmp::Ordering;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_net::transport::Transport;
-use cairn_proto::ids::LeaseGeneration;
+use cairn_proto::ids::{InodeId, LeaseGeneration};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, MutationAttempt, MutationResult, Stamp};
 use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::protocol::write_reserve::ReserveReport;
-use cairn_proto::typed;
+use cairn_proto::rooted_ids::with_chosen_root;
+use cairn_proto::{codec, typed};
 
 use super::channel::Channel;
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use crate::handover::{Outcome, Remains, SessionKey};
+use crate::handover::{Fate, Outcome, Remains, SessionKey};
+
+/// The delay before the leader is asked again for an outcome, if it was busy.
+const BUSY_DELAY: Duration = Duration::from_millis(100);
 
 /// Checks that a session exists and that this process may use it. The keep-alive carries no lease epoch, so it renews
 /// no lease and changes no reservation.
@@ -39,7 +44,20 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
     match channel.ask("resume the session", message).await {
         Ok(resumed) => {
             for write in &former.sent_writes {
-                former.progress.journal.settle_write(*write, outcome_of(channel, &resumed, write.stamp).await?);
+                let outcome = match fate_of(channel, &resumed, write.stamp).await? {
+                    Fate::Applied(MutationResult::Committed { .. }) => Outcome::Done,
+                    Fate::Applied(_) | Fate::NotApplied => Outcome::NotDone,
+                    Fate::Open(_) => Outcome::Unknown,
+                };
+                former.progress.journal.settle_write(*write, outcome);
+            }
+            for sent in &former.sent_mutations {
+                let Fate::Open(stamp) = sent.fate() else { continue };
+                match fate_of(channel, &resumed, stamp).await? {
+                    Fate::Applied(result) => sent.set(Fate::Applied(seen_from(former.session.root, &result)?)),
+                    Fate::NotApplied => sent.set(Fate::NotApplied),
+                    Fate::Open(_) => {}
+                }
             }
             former.progress.resume(&resumed);
             Ok(Some(resumed))
@@ -55,22 +73,34 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
     }
 }
 
-/// Returns what has become of a predecessor's commit. The resumed session must not have sent a mutation yet. If the
+/// Returns what has become of a predecessor's mutation. The resumed session must not have sent a mutation yet. If the
 /// request slot has reached the stamp, it has remembered the result, which any mutation with that stamp receives.
-async fn outcome_of(channel: &Channel, resumed: &Resumed, stamp: Stamp) -> Result<Outcome, ClientError> {
-    match resumed.sequences.get(usize::from(stamp.slot.0)).map(|last| last.cmp(&stamp.sequence)) {
-        Some(Ordering::Less) => return Ok(Outcome::NotDone),
+async fn fate_of(channel: &Channel, resumed: &Resumed, sent: Stamp) -> Result<Fate, ClientError> {
+    match resumed.sequences.get(usize::from(sent.slot.0)).map(|last| last.cmp(&sent.sequence)) {
+        Some(Ordering::Less) => return Ok(Fate::NotApplied),
         Some(Ordering::Equal) => {}
-        Some(Ordering::Greater) | None => return Ok(Outcome::Unknown),
+        Some(Ordering::Greater) | None => return Ok(Fate::Open(sent)),
     }
-    let (stamp, mutation) = (Stamp { epoch: resumed.epoch, ..stamp }, Mutation::Batch { operations: Vec::new() });
-    let message =
-        typed!(MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() });
-    Ok(match channel.ask("get the outcome of a write", message).await? {
-        MutationAttempt::Settled(Ok(MutationResult::Committed { .. }), _) => Outcome::Done,
-        MutationAttempt::Settled(..) => Outcome::NotDone,
-        MutationAttempt::Busy | MutationAttempt::NotCovered(_) => Outcome::Unknown,
-    })
+    let deadline = channel.deadline();
+    loop {
+        let (stamp, mutation) = (Stamp { epoch: resumed.epoch, ..sent }, Mutation::Batch { operations: Vec::new() });
+        let message =
+            typed!(MetadataRequest::Mutate { user: None, stamp, mutation, covered: Vec::new(), taken_for: Vec::new() });
+        match channel.ask("get the outcome of a change", message).await? {
+            // An empty batch has withdrawn the mutation.
+            MutationAttempt::Settled(Ok(MutationResult::Batch { .. }) | Err(_), _) => return Ok(Fate::NotApplied),
+            MutationAttempt::Settled(Ok(result), _) => return Ok(Fate::Applied(result)),
+            MutationAttempt::Busy if tokio::time::Instant::now() < deadline => {}
+            MutationAttempt::Busy | MutationAttempt::NotCovered(_) => return Ok(Fate::Open(sent)),
+        }
+        tokio::time::sleep(BUSY_DELAY).await;
+    }
+}
+
+/// Translates the inode numbers of a result that has arrived before the channel had its root.
+fn seen_from(root: InodeId, result: &MutationResult) -> Result<MutationResult, ClientError> {
+    let translated = codec::encode(result).and_then(|bytes| with_chosen_root(root, || codec::decode(&bytes)));
+    translated.map_err(|error| ClientError::Protocol { reason: format!("the outcome of a change: {error}") })
 }
 
 /// Closes the session of a client that has died, so that its leases and locks delay no one.

@@ -22,6 +22,7 @@ use super::shared::Shared;
 use super::updates::Updates;
 use super::{Caller, CallerGroups};
 use crate::calls::context::thread;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::handover::Key;
 use crate::open_files::lone_writes::{LoneWrites, WriteHistory};
@@ -134,6 +135,11 @@ impl Handles {
         mode: u32,
         options: OpenOptions,
     ) -> Result<(Attributes, u64), ClientError> {
+        if let Some(made) = outcomes::created() {
+            // An earlier attempt has created the file, but its handle has ended with its session.
+            let number = self.open(caller, made.inode, OpenOptions { truncate: false, ..options }).await?;
+            return Ok((self.cache.observe(made), number));
+        }
         let Caller { request, uid, gid, umask, .. } = caller;
         let mutation = typed!(Mutation::Create {
             parent,

@@ -21,13 +21,15 @@ use super::writes::{Buffering, Place, Requires, Write, Writer};
 use crate::calls::context::{Context, UNKNOWN_ID, check_deadline};
 use crate::calls::detached_call::with_new_deadline;
 use crate::calls::order::Late;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::handover::WatchedWrite;
 use crate::loss_reports::Loss;
 use crate::open_files::page_origins::WHOLE_FILE;
 use crate::open_files::{FileHandle, FileState, is_loss};
 
-/// How many attempts the writeback of a mapping gets if each times out. The wait for a session uses up none.
+/// How many attempts the writeback of a mapping gets on a soft mount if each times out. The wait for a session uses up
+/// none.
 const WRITEBACK_ATTEMPTS: u32 = 3;
 const CHANGED_ELSEWHERE: &str = "another client may have changed the bytes that were stored through a memory mapping";
 const LOCK_LOST: &str =
@@ -78,7 +80,7 @@ impl KernelWrite {
 
 /// What is to be done with a WRITE that is not refused.
 enum Prepared<'w> {
-    /// A predecessor has performed the write. The recovery has stored it or has recorded its loss.
+    /// A predecessor or an earlier attempt has performed the write. A recovery has stored it or has recorded its loss.
     Performed,
     Admitted(Write<'w>),
 }
@@ -135,7 +137,7 @@ impl KernelWrites {
         if write.stores_mapping && self.cache.pages().has_inherited(write.inode) {
             return Err(self.shared.session_is_over());
         }
-        if watched.is_some_and(WatchedWrite::is_done) {
+        if watched.is_some_and(WatchedWrite::is_done) || outcomes::has_written() {
             return Ok(Prepared::Performed);
         }
         self.gate.admit_write(caller, (write.handle, handle), write.stores_mapping)?;
@@ -239,6 +241,7 @@ impl KernelWrites {
         let is_own = returned.session.as_ptr() == Arc::as_ptr(&self.shared);
         let handle = if is_own { returned.handle.clone() } else { self.handles.handle(write.handle) };
         let attempt = self.attempt(caller, (write, &handle), pages, None);
+        let is_patient = || self.shared.settings.is_hard && (is_own || check_deadline("write").is_ok());
         let error = match if is_own {
             with_new_deadline(&self.shared.bound(), attempt, || ()).await
         } else {
@@ -246,6 +249,7 @@ impl KernelWrites {
             async { check_deadline("write").map(|()| attempt)?.await }.await
         } {
             Err(_) if self.shared.backend.has_session_ended() => return None,
+            Err(ClientError::TimedOut { .. }) if is_patient() => return None,
             Err(ClientError::TimedOut { .. }) if is_own && returned.attempts < WRITEBACK_ATTEMPTS => return None,
             Err(error) => error,
             written => return Some(written),
@@ -284,6 +288,7 @@ impl KernelWrites {
             let handle = handle.as_ref().map_err(Clone::clone)?;
             if let Prepared::Admitted(admitted) = self.prepare(caller, (write, handle), watched)? {
                 self.perform(admitted, (write, handle), data).await?;
+                outcomes::note_write();
             }
             if write.must_sync() {
                 self.writeback.sync(caller.request, handle).await?;
@@ -306,8 +311,15 @@ impl KernelWrites {
             // kernel's pages show.
             self.cache.pages().fills_unleased(write.inode);
         }
+        if outcomes::is_repeated() && !write.past_pages {
+            // Between two attempts, a READ may have brought the old bytes back.
+            self.cache.pages().fills_unleased(write.inode);
+        }
         drop(waiting);
-        self.cache.pages().drop_pages_after_write(write.inode).await;
+        // An invalidation occupies a thread until the reply, so not every attempt of a long outage may start one.
+        if !(outcomes::is_repeated() && matches!(written, Err(ClientError::TimedOut { .. }))) {
+            self.cache.pages().drop_pages_after_write(write.inode).await;
+        }
         written
     }
 

@@ -253,8 +253,12 @@ impl MappedPages {
                 Former::Bytes(bytes) => changes.former(part).iter_mut().zip(bytes).for_each(|(to, byte)| *to = byte),
                 Former::Extents(extents) => {
                     let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.slice(start, end)));
-                    // The blocks of an earlier version may have been deleted.
-                    if self.blocks.read_extents(request, &extents, start, changes.former(part.clone())).await.is_err() {
+                    // The blocks of an earlier version may have been deleted. An outage is no sign of that.
+                    let read = self.blocks.read_extents(request, &extents, start, changes.former(part.clone())).await;
+                    if let Err(error) = read {
+                        if error.is_temporary() {
+                            return Err(error);
+                        }
                         tracing::debug!(inode = %file.inode, start, end, "cannot read what outdated pages contained");
                         changes.unknown(part);
                     }

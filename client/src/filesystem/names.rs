@@ -17,7 +17,7 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::calls::renamed_inodes;
+use crate::calls::{outcomes, renamed_inodes};
 use crate::cluster::ClientError;
 
 component! {
@@ -102,7 +102,8 @@ impl Names {
                 Err(error) => return Err(error),
             }
         }
-        if let Some(gone) = last {
+        // If an earlier attempt has removed the name, it may belong to another file by now.
+        if let Some(gone) = last.filter(|_| !outcomes::is_repeated()) {
             self.discard_if_unused(gone.inode, stored.is_some());
             self.cache.unlinked().add(gone);
         }

@@ -15,6 +15,7 @@ mod mapped_words;
 mod record;
 mod remains;
 mod saved;
+mod sent_mutation;
 mod watched_write;
 mod write_outcomes;
 
@@ -34,5 +35,7 @@ pub use saved::KernelPages;
 pub(crate) use saved::{
     Changes, OpenTables, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedSnapshots, SavedTag, SessionKey,
 };
+pub(crate) use sent_mutation::Fate;
+pub use sent_mutation::SentMutation;
 pub use watched_write::WatchedWrite;
 pub(crate) use write_outcomes::Outcome;

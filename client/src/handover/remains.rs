@@ -12,6 +12,7 @@ use super::error::HandoverError;
 use super::journal::{Journal, JournalLink, unusable};
 use super::log_progress::LogProgress;
 use super::saved::{Changes, OpenTables, SavedDirectory, SavedSnapshots, SavedTag, SessionKey};
+use super::sent_mutation::SentMutation;
 use super::write_outcomes::SentWrite;
 
 /// The number of users that a tag has after a crash. The kernel's references are unknown then, so the tag must keep its
@@ -34,6 +35,8 @@ pub struct Remains {
     pub(crate) barriers: Vec<Barrier>,
     /// The unbuffered writes whose responses the client has not seen.
     pub(crate) sent_writes: Vec<SentWrite>,
+    /// The latest mutations of calls, which may still wait in this process for an outcome.
+    pub(crate) sent_mutations: Vec<SentMutation>,
     /// The time until which the kernel may use what it has cached under the session's leases.
     pub(crate) cached_until: Option<Instant>,
 }

@@ -1,19 +1,24 @@
 //! The one way in which a request of the kernel waits. On arrival, a request gets its place in the order of its inode or
 //! its lock owner. Its work then reaches the `Filesystem` only through an [`Admission`], under the request's deadline.
+//!
+//! Each attempt of the work has a timeout and ends with its session. The `Admission` then repeats the work: always in the
+//! next session, and after a timeout if the mount is hard.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::time::Instant;
 
 use super::serving::{Serving, Subject};
 use crate::calls::context::{Context, Deadline, check_deadline, timed_out};
 use crate::calls::detached_call::{keep, run_detached};
 use crate::calls::order::Late;
+use crate::calls::outcomes::Outcomes;
 use crate::cluster::ClientError;
 use crate::filesystem::gate::{Access, Need};
 use crate::filesystem::kernel_writes::KernelWrite;
@@ -25,11 +30,10 @@ use crate::filesystem::{Caller, Filesystem};
 pub const KILLABLE_AFTER: Duration = Duration::from_secs(1);
 /// The pause before a request repeats work that has timed out.
 const REPEAT_AFTER: Duration = Duration::from_millis(100);
+/// A request that has made no progress for this long is logged as waiting. A failover takes less time.
+const LOG_AFTER: Duration = Duration::from_secs(10);
 
-/// Tells whether a request should keep waiting. It is called after each timeout.
-pub type TimeoutExtension = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
-
-/// How a request waits. It ends early if it times out, or if its caller is killed.
+/// How a request waits. It ends early if its caller is killed, or if it times out on a soft mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// After an early end, the work finishes a change that it has begun, and begins no other.
@@ -49,11 +53,14 @@ pub struct Request {
     access: Access,
     /// How the request waits.
     pub wait: Wait,
-    /// Without this, the first timeout ends the request.
-    pub timeout_extension: Option<TimeoutExtension>,
+    /// A limit that applies even on a hard mount.
+    pub longest_wait: Option<Duration>,
     /// The late requests that must have an outcome before this one begins.
     earlier: Late,
 }
+
+/// The result of an attempt at a sync, or `None` if the session has ended.
+type SyncOutcome = Option<Result<(), ClientError>>;
 
 /// Gives the work of a request its `Filesystem`.
 pub struct Admission(Arc<Serving>, Request);
@@ -82,7 +89,7 @@ impl Request {
             [None, None] => Late::default(),
             subjects => serving.order.late(subjects.into_iter().flatten()),
         };
-        Self { inode, access, wait, timeout_extension: None, earlier }
+        Self { inode, access, wait, longest_wait: None, earlier }
     }
 
     /// Returns whether no late request precedes this one. Only then may it be served from memory.
@@ -102,7 +109,7 @@ impl Request {
         undo: impl FnOnce(T),
     ) {
         let ((subjects, is_followed), wait) = (subjects(self.inode, &self.access.need), self.wait);
-        let ended = early_end(&serving, is_followed || wait == Wait::Release, killed, self.timeout_extension.clone());
+        let ended = early_end(&serving, what, is_followed || wait == Wait::Release, killed, self.longest_wait);
         let deadline = Deadline::default();
         let context = Context { user, deadline: Some(deadline.clone()) };
         let mut work = pin!(context.scope(work(Admission(serving.clone(), self))));
@@ -128,24 +135,32 @@ impl Request {
 /// cluster responds, a process ends only after the requests with which it `changes` files or releases locks.
 async fn early_end(
     serving: &Serving,
+    what: &'static str,
     changes: bool,
     killed: impl Future<Output = ()>,
-    timeout_extension: Option<TimeoutExtension>,
+    longest_wait: Option<Duration>,
 ) -> Duration {
-    let (begun, bound) = (Instant::now(), serving.core().bound());
+    let (begun, core) = (Instant::now(), serving.core());
+    let (bound, timeout) = (core.bound().lifted_if(core.settings().is_hard), core.settings().call_timeout);
+    drop(core);
     let is_killed = async {
         tokio::time::sleep(KILLABLE_AFTER).await;
         killed.await;
-        while changes && !serving.core().may_have_lost_its_session() {
+        while changes && begun.elapsed() < timeout && !serving.core().may_have_lost_its_session() {
             tokio::time::sleep(KILLABLE_AFTER).await;
         }
     };
+    let log = async {
+        bound.of(LOG_AFTER).wait(pending::<()>()).await;
+        serving.log_wait(what).await;
+    };
     Box::pin(async {
-        let mut is_killed = pin!(is_killed);
-        while bound.wait(&mut is_killed).await.is_none()
-            && let Some(extends_timeout) = &timeout_extension
-            && extends_timeout().await
-        {}
+        tokio::select! {
+            biased;
+            _ = bound.wait(is_killed) => {}
+            Some(()) = OptionFuture::from(longest_wait.map(tokio::time::sleep)) => {}
+            () = log => {}
+        }
     })
     .await;
     begun.elapsed()
@@ -155,13 +170,27 @@ impl Admission {
     /// Waits for a usable session and for the late requests that precede this one, and then passes the
     /// [gate](crate::filesystem::gate).
     pub async fn core(&self) -> Result<Arc<Filesystem>, ClientError> {
-        let Self(serving, Request { access, wait, earlier, .. }) = self;
-        if *wait == Wait::Release {
-            return Ok(serving.eventually_ready().await);
+        if self.1.wait == Wait::Release {
+            return Ok(self.0.eventually_ready().await);
         }
+        loop {
+            let before = self.current();
+            let error = match self.admit(&before).await {
+                Ok(core) => return Ok(core),
+                Err(error) => error,
+            };
+            if !self.may_repeat(&before, &error).await {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn admit(&self, current: &Filesystem) -> Result<Arc<Filesystem>, ClientError> {
+        let Self(serving, Request { access, wait, earlier, .. }) = self;
+        let limit = current.settings().call_timeout;
         let admitted = async {
             if !earlier.is_empty() {
-                Box::pin(earlier.ended_within(serving.core().settings().call_timeout)).await?;
+                Box::pin(earlier.ended_within(limit)).await?;
             }
             let core = serving.ready().await?;
             core.gate.admit(access).await?;
@@ -170,15 +199,47 @@ impl Admission {
         if *wait != Wait::ForLock {
             return admitted.await;
         }
-        let limit = serving.core().settings().call_timeout;
         Box::pin(cairn_runtime::pauses::timeout(limit, admitted)).await.unwrap_or_else(|| Err(timed_out("lock", limit)))
     }
 
-    /// Returns whether the request's [`TimeoutExtension`] calls for another attempt at work that has timed out.
-    pub async fn may_repeat(&self) -> bool {
-        let Some(extends_timeout) = &self.1.timeout_extension else { return false };
-        tokio::time::sleep(REPEAT_AFTER).await;
-        check_deadline("call").is_ok() && extends_timeout().await
+    /// Runs `work` on a usable `Filesystem`, and again for as long as [that is due](Self::may_repeat). A change that an
+    /// earlier attempt has made is not made again. If its outcome is unknown, because the session could not be resumed,
+    /// the request fails.
+    pub async fn repeat<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        mut work: impl FnMut(Arc<Filesystem>) -> F,
+    ) -> Result<T, ClientError> {
+        let (outcomes, mut core) = (Outcomes::default(), self.core().await?);
+        loop {
+            let attempt = outcomes.scope(work(core.clone()));
+            let error = match attempt.await {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            };
+            if !self.may_repeat(&core, &error).await {
+                return Err(error);
+            }
+            core = self.core().await?;
+            if !outcomes.prepare_repetition() {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Returns whether an attempt that has failed on `core` with this error is to be repeated. Only [`Self::repeat`]
+    /// makes that safe for a change.
+    pub async fn may_repeat(&self, core: &Filesystem, error: &ClientError) -> bool {
+        let is_awaited = check_deadline("call").is_ok();
+        match error {
+            ClientError::SessionEnded { .. } => {
+                core.has_lost_its_session() && (is_awaited || self.1.wait == Wait::Release)
+            }
+            ClientError::TimedOut { .. } if is_awaited && core.settings().is_hard => {
+                tokio::time::sleep(REPEAT_AFTER).await;
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Returns the current `Filesystem` without waiting, for work that does not need the cluster.
@@ -194,7 +255,19 @@ impl Admission {
             if let Some(result) = self.core().await?.kernel_writes.store(caller, &mut returned).await {
                 return result;
             }
+            tokio::time::sleep(REPEAT_AFTER).await;
         }
+    }
+
+    /// Returns the outcome of an attempt at a sync, or `None` if the attempt must be repeated. Only a timeout is repeated,
+    /// because any other error may be the one report of a loss.
+    async fn unless_repeated(&self, core: &Filesystem, outcome: SyncOutcome) -> SyncOutcome {
+        if let Some(Err(error @ ClientError::TimedOut { .. })) = &outcome
+            && self.may_repeat(core, error).await
+        {
+            return None;
+        }
+        outcome
     }
 
     /// Implements fsync(2) or fdatasync(2). If the session ends during the call, only the next `Filesystem` knows whether
@@ -202,7 +275,8 @@ impl Admission {
     pub async fn sync(&self, request: RequestId, handle: u64, wanted: SyncScope) -> Result<(), ClientError> {
         loop {
             let core = self.core().await?;
-            if let Some(result) = core.unstored.sync_file(request, &*core.handles.handle(handle)?, wanted).await {
+            let outcome = core.unstored.sync_file(request, &*core.handles.handle(handle)?, wanted).await;
+            if let Some(result) = self.unless_repeated(&core, outcome).await {
                 return result;
             }
         }
@@ -229,7 +303,9 @@ impl Admission {
     /// Works like [`Self::sync`] for a handle of the request's directory.
     pub async fn sync_directory(&self, caller: Caller, handle: u64) -> Result<(), ClientError> {
         loop {
-            if let Some(result) = self.core().await?.unstored.sync_all(caller, (self.1.inode, handle)).await {
+            let core = self.core().await?;
+            let outcome = core.unstored.sync_all(caller, (self.1.inode, handle)).await;
+            if let Some(result) = self.unless_repeated(&core, outcome).await {
                 return result;
             }
         }

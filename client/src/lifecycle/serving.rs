@@ -1,13 +1,14 @@
 //! Holds the [`Filesystem`] that serves the kernel's requests. A `Filesystem` lasts as long as its session, and is then
 //! replaced by a new instance (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::load::LoadSource;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub struct Serving {
     refusals: watch::Sender<String>,
     /// Notified while calls are waiting for a new session.
     wanted: Notify,
+    /// The number of requests that have been waiting for long, and since when there have been any.
+    waiting: Mutex<(usize, Instant)>,
     /// The late requests, which can outlast a session.
     pub(super) order: Arc<Order<Subject>>,
 }
@@ -46,6 +49,7 @@ impl Serving {
             core: RwLock::new(core),
             refusals: watch::Sender::default(),
             wanted: Notify::new(),
+            waiting: Mutex::new((0, Instant::now())),
             order: Arc::default(),
         }
     }
@@ -106,6 +110,26 @@ impl Serving {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Counts a request as waiting for long, until this future is dropped. Only the first request and the last are logged.
+    pub(super) async fn log_wait(&self, operation: &'static str) {
+        {
+            let mut waiting = self.waiting.lock();
+            if waiting.0 == 0 {
+                waiting.1 = Instant::now();
+                tracing::warn!(operation, "calls are waiting for the cluster; see 'cairnctl status'");
+            }
+            waiting.0 += 1;
+        }
+        let _counted = DropGuard::new((), |()| {
+            let mut waiting = self.waiting.lock();
+            waiting.0 -= 1;
+            if waiting.0 == 0 {
+                tracing::info!(after = ?waiting.1.elapsed(), "calls are no longer waiting for the cluster");
+            }
+        });
+        std::future::pending::<()>().await;
     }
 
     /// Fails the calls that are waiting for a new session.

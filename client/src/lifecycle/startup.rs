@@ -14,6 +14,7 @@ use cairn_net::transport::quic::{QuicError, QuicTransport};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_proto::protocol::access::KnownGrant;
+use cairn_proto::protocol::errors::MIGRATING;
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::boxed;
 use cairn_runtime::config::NodeConfig;
@@ -89,8 +90,13 @@ impl StartError {
         }
     }
 
-    fn is_timeout(&self) -> bool {
+    /// Returns whether the cluster has not responded in time.
+    pub fn is_timeout(&self) -> bool {
         matches!(self.of_cluster(), Some(ClientError::TimedOut { .. }))
+    }
+
+    fn is_migration(&self) -> bool {
+        matches!(self.of_cluster(), Some(ClientError::TimedOut { tried, .. }) if tried == MIGRATING)
     }
 
     /// Returns whether this is a configuration error, which makes every start fail until an administrator corrects it.
@@ -190,13 +196,17 @@ impl Connector {
         *self.root.lock()
     }
 
-    /// Opens a session and starts a `Filesystem` that uses the session.
+    /// Opens a session and starts a `Filesystem` that uses the session. Even a hard mount does not wait for an unreachable
+    /// cluster here, because a boot or a wrong address must not hang. It does wait for a migration.
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         loop {
             match self.connect_after(None).await {
                 Err(error) if error.is_timeout() && tokio::time::Instant::now() < deadline => {
                     tracing::warn!(%error, "no session yet; retrying");
+                }
+                Err(error) if error.is_migration() && self.settings.is_hard => {
+                    tracing::warn!("no session yet, because {MIGRATING}; waiting");
                 }
                 result => return result,
             }

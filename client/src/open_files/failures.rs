@@ -19,6 +19,8 @@ pub(crate) struct Failures {
 
 impl Failures {
     pub(super) fn record(&mut self, error: ClientError) {
+        // A call that meets a timeout is repeated, which would hide the loss.
+        let error = if matches!(error, ClientError::TimedOut { .. }) { FsError::Io.into() } else { error };
         (self.count, self.last) = (self.count + 1, Some(error));
     }
 
@@ -101,6 +103,13 @@ mod tests {
         let mut restored = Failures::restore(failures.count(), failures.save_last());
         assert!(!restored.take_new_loss());
         assert_eq!([restored.since(2), restored.since(3)], [Some(FsError::Stale.into()), None]);
+    }
+
+    #[test]
+    fn a_loss_is_never_reported_as_a_timeout() {
+        let mut failures = Failures::default();
+        failures.record(ClientError::TimedOut { what: "write", waited: Default::default(), tried: String::new() });
+        assert_eq!(failures.since(0), Some(FsError::Io.into()));
     }
 
     #[test]

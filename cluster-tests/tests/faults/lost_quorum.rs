@@ -1,5 +1,5 @@
-//! Only one of three metadata servers is alive. Calls wait and then fail with ETIMEDOUT within the time limit, an
-//! unmount returns promptly, and work continues when a second server returns.
+//! The cluster has no quorum. Calls wait, and on a soft mount fail with ETIMEDOUT within the time limit. An unmount
+//! returns promptly, and work continues when a server returns.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, OwnMount, Running, Shape, SharedMapping, is_alive, program, run, said, wait_for, wait_until,
+    DevCluster, Locker, OwnMount, Running, Shape, SharedMapping, is_alive, program, run, wait_for, wait_until,
     write_synced,
 };
 
@@ -83,8 +83,8 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
         }
     });
 
-    // A call that began without a quorum ends well when there is one in time. It runs on the mount with the default
-    // timeout, which leaves the server enough time to start.
+    // A call that began without a quorum ends well when there is one in time. It runs on the mount without a
+    // timeout.
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| timed(|| fs::read(&kept).map(|_| ())));
         std::thread::sleep(Duration::from_secs(2));
@@ -123,60 +123,61 @@ fn stores_into_a_mapping_outlast_the_timeout_of_their_writeback() {
     assert_eq!((&*mapping.bytes_mut(), &*fs::read(other).expect("read")), (&b"stored"[..], &b"stored"[..]));
 }
 
-/// Maps a file, and waits for a line. It then prints the last byte, or reads the page before that with `pread` and exits
-/// with the error number.
+/// Maps a file, and waits for a line. It then prints the last byte. With `store`, it first changes the first byte.
 const READER: &str = "
 import mmap, os, sys
-file = os.open(sys.argv[2], os.O_RDONLY)
-mapping = mmap.mmap(file, 0, prot=mmap.PROT_READ)
+stores = sys.argv[1] == 'store'
+file = os.open(sys.argv[2], os.O_RDWR if stores else os.O_RDONLY)
+mapping = mmap.mmap(file, 0, prot=mmap.PROT_READ | stores * mmap.PROT_WRITE)
+if stores:
+    mapping[0] = 9
 print('mapped', flush=True)
 input()
-try:
-    print(mapping[-1] if sys.argv[1] == 'fault' else os.pread(file, 1, len(mapping) - 1 - mmap.PAGESIZE)[0])
-except OSError as error:
-    sys.exit(error.errno)
+print(mapping[-1])
 ";
 
 #[test]
-fn a_page_fault_outlasts_an_outage_of_the_metadata_servers_unless_it_is_killed() {
-    let (timeout, bound) = (Duration::from_secs(3), Duration::from_secs(60));
+fn page_faults_wait_for_the_cluster_until_they_are_killed_or_the_unmount_is_forced() {
+    let bound = Duration::from_secs(60);
     let cluster = DevCluster::with_shape(Shape::of(1));
     fs::create_dir(cluster.mount(1).join("d")).expect("mkdir");
-    for (byte, name) in (1..).zip(["live", "past", "killed", "unreadable"]) {
+    for (byte, name) in (1..).zip(["live", "past", "killed", "aborted", "changed"]) {
         write_synced(cluster.mount(1).join("d").join(name), vec![byte; 8 << 20]);
     }
     cluster.administer(&["snapshot", "create", "/d", "s"]);
-    let own = OwnMount::with_call_timeout(&cluster, "short", timeout);
-    let start = |how: &str, name: &str| {
+    let [own, mut forced] = ["own", "forced"].map(|name| OwnMount::with_flags(&cluster, name, &[]));
+    let start = |mount: &OwnMount, how: &str, name: &str| {
         let mut python = Command::new("python3");
-        python.args(["-c", READER, how]).arg(own.point().join("d").join(name));
+        python.args(["-c", READER, how]).arg(mount.point().join("d").join(name));
         let mut reader = Running::start(python.stdin(Stdio::piped()).stdout(Stdio::piped()));
         assert_eq!(next_line(&mut reader), "mapped\n", "{name}");
         reader
     };
     let go = |reader: &mut Running| writeln!(reader.stdin.as_mut().expect("piped")).expect("it reads");
-    let [mut live, mut past, mut killed, mut unreadable] =
-        ["live", ".snapshots/s/past", "killed", "unreadable"].map(|name| start("fault", name));
-    let mut reading = start("pread", "live");
+    let [mut live, mut past, mut killed] = ["live", ".snapshots/s/past", "killed"].map(|it| start(&own, "read", it));
+    let (mut aborted, mut storing) = (start(&forced, "read", "aborted"), start(&own, "store", "changed"));
 
-    let chunks = cluster.freeze("chunk1");
-    go(&mut unreadable);
-    assert_eq!(unreadable.exit(bound).signal(), Some(libc::SIGBUS), "the metadata server responds");
+    let frozen = ["chunk1", "meta1"].map(|name| cluster.freeze(name));
+    [&mut live, &mut past, &mut killed, &mut aborted].into_iter().for_each(go);
+    let logged = |text: &str| own.log().matches(text).count();
+    wait_until("the wait in the log", bound, || logged("calls are waiting for the cluster") > 0);
+    std::thread::sleep(Duration::from_secs(1));
+    // The second process has to write its page back, and to close its file.
+    for process in [&mut killed, &mut storing] {
+        process.kill().expect("kill");
+        assert_eq!(process.exit(bound).signal(), Some(libc::SIGKILL));
+    }
+    run(Command::new("umount").args(["-f", "-l"]).arg(forced.point()));
+    assert!(!aborted.exit(bound).success());
+    forced.process.exit(bound);
 
-    let metadata = cluster.freeze("meta1");
-    std::thread::sleep(LEASES_OVER);
-    [&mut live, &mut past, &mut killed].into_iter().for_each(go);
-    // Linux raises SIGBUS after two failed reads of a page, so the faults wait for three timeouts.
-    std::thread::sleep(2 * timeout);
-    go(&mut reading);
-    std::thread::sleep(timeout);
-    assert_eq!(reading.exit(bound).code(), Some(libc::ETIMEDOUT), "a read beside the fault still times out");
-    killed.kill().expect("kill");
-    assert_eq!(killed.exit(bound).signal(), Some(libc::SIGKILL));
-    drop((chunks, metadata));
+    drop(frozen);
     for (reader, byte) in [(&mut live, "1\n"), (&mut past, "2\n")] {
         assert_eq!((reader.exit(bound).code(), &*next_line(reader)), (Some(0), byte));
     }
+    wait_until("the end of the wait in the log", bound, || logged("no longer waiting for the cluster") > 0);
+    assert_eq!((logged("calls are waiting for the cluster"), logged("no longer waiting for the cluster")), (1, 1));
+    assert_eq!(fs::read(own.point().join("d/changed")).expect("read")[..2], [9, 5]);
 }
 
 fn next_line(process: &mut Running) -> String {
@@ -205,7 +206,7 @@ fn lock_requests_end_during_an_outage_and_a_late_unlock_spares_the_next_lock() {
     timing_out.iter_mut().for_each(|(how, locker)| locker.tell(&format!("flock f ex {how}")));
     for (how, locker) in &mut killed {
         locker.waits(&format!("flock f ex {how}"));
-        // The call timeout of this mount is 30 s.
+        // This mount has no timeout.
         assert!(locker.kill() < Duration::from_secs(20), "{how}");
     }
     for locker in holders.iter().chain(timing_out.iter().map(|(_, locker)| locker)) {
@@ -218,14 +219,6 @@ fn lock_requests_end_during_an_outage_and_a_late_unlock_spares_the_next_lock() {
         holder.wakes("ok");
         open(&cluster.mount(1), number).refused(&format!("{call} try"), libc::EAGAIN);
     }
-}
-
-/// The tests above shorten the timeout with this flag; its default is the one that the guarantees state.
-#[test]
-fn calls_time_out_after_30_seconds_by_default() {
-    let (_, help) = said(Command::new(program("cairn-mount")).arg("--help"));
-    let default = help.split_once("--call-timeout-s").and_then(|(_, rest)| rest.split_once("[default: "));
-    assert!(default.is_some_and(|(_, value)| value.starts_with("30]")), "{help}");
 }
 
 /// Two of three metadata servers are lost with their disks. The third continues alone with all its data, and other

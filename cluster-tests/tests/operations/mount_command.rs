@@ -215,7 +215,7 @@ fn a_mount_that_does_not_come_says_why() {
     assert!(attempt(1, "work:/", "vers=4").contains("\"vers=4\" is not known"));
     assert!(attempt(1, "work:/", "dirty_limit_mib=much").contains("dirty-limit-mib"));
     assert!(attempt(1, "work:/", "dirty_limit_mib=7").contains("expected 8 to"));
-    assert!(attempt(1, "work:/", "call_timeout_s=0").contains("expected 1 to"));
+    assert!(attempt(1, "work:/", "soft,call_timeout_s=0").contains("contradicts soft"));
     assert!(attempt(32, "work:/absent", "ro").contains("no directory /absent"));
     assert!(attempt(1, "/etc", "ro").contains("write etc:/"));
     fs::write(point.join("file"), b"hidden").expect("write");

@@ -41,6 +41,7 @@ const TIMEOUTS: &[&str] = &[
     "no metadata leader answered within",
     "no answer within",
     "no response to a mutation yet",
+    "calls are waiting for the cluster",
     "no write quorum yet",
     "no replica has answered yet",
     "did not answer a recall in time",

@@ -94,7 +94,7 @@ pub const MAX_LOCK_WAITS_PER_SESSION: usize = 1024;
 pub const MAX_LOCKS_PER_REPORT: usize = 4096;
 /// The number of slots of a session, which is the maximum number of mutations that one client has in flight.
 pub const SESSION_SLOTS: u16 = 128;
-/// A call that finds no quorum fails with ETIMEDOUT after this long.
+/// An attempt at a call that finds no quorum ends after this long. Only a hard mount then makes another.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one attempt to send a request to one server. After the timeout, the caller tries another server.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,11 +12,12 @@ use cairn_client::cluster::{ClientError, Measured};
 use cairn_client::filesystem::gate::{Access, Need};
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::lifecycle::request::{Admission, Request, Wait};
+use cairn_client::open_files::FileHandle;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use fuser::Errno;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 
 use super::FuseAdapter;
 use super::callers::caller_ids::{caller, process_of};
@@ -40,6 +41,8 @@ pub(crate) struct Call {
     pub(crate) request: Request,
     /// The wait for a rate limit, which precedes the deadline. Its result says whether the request may start.
     pub(crate) delay: Option<BoxFuture<'static, bool>>,
+    /// Stands for the caller's fatal signal if the kernel sends no interrupt for the request.
+    pub(crate) killed: Option<BoxFuture<'static, ()>>,
     pub(crate) measured: Measured,
     /// Whether the metrics count the response.
     pub(crate) is_counted: bool,
@@ -79,10 +82,12 @@ impl FuseAdapter {
             begun: Instant::now(),
             request: Request::arrive(&self.serving, inode, Access { user: kernel.uid(), need }, wait),
             delay: None,
+            killed: None,
             measured: self.measure(operation, kernel, inode),
             is_counted: true,
             is_on_runtime: false,
         };
+        call.request.longest_wait = self.longest_wait;
         // These are the requests that are often served from memory.
         if matches!(
             operation,
@@ -120,17 +125,18 @@ impl FuseAdapter {
         Call { caller: Caller { uid, gid, umask, keeps_suid_sgid: uid == 0 && !self.maps_ids, ..call.caller }, ..call }
     }
 
-    /// Runs `work` once on a usable `Filesystem`.
+    /// Runs `work` on a usable `Filesystem`, and [repeats](Admission::repeat) a copy of it after an outage.
     pub(crate) fn perform<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
         &self,
         call: Call,
-        work: impl FnOnce(Core) -> F + Send + 'static,
+        work: impl FnOnce(Core) -> F + Clone + Send + 'static,
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) {
-        self.run(call, |admission| async move { work(admission.core().await?).await }, reply, drop);
+        let attempt = move |core: Core| work.clone()(core);
+        self.run(call, |admission| async move { admission.repeat(attempt).await }, reply, drop);
     }
 
-    /// Runs work that changes nothing. If the session ends meanwhile, the work is repeated on the next `Filesystem`.
+    /// Works like [`Self::perform`] for work that changes nothing.
     pub(crate) fn query<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
         &self,
         call: Call,
@@ -150,9 +156,12 @@ impl FuseAdapter {
         reply: impl FnOnce(Result<T, Errno>) + Send + 'static,
         undo: impl FnOnce(T) + Send + 'static,
     ) {
-        let Call { operation, unique, caller, thread, begun, request, delay, measured, is_counted, is_on_runtime } =
-            call;
-        let (serving, killed) = (self.serving.clone(), self.interrupts.clone().killed(unique, CallerTask::of(thread)));
+        let Call { operation, unique, caller, thread, begun, is_counted, is_on_runtime, .. } = call;
+        let (request, delay, measured, serving) = (call.request, call.delay, call.measured, self.serving.clone());
+        let killed = match call.killed {
+            Some(killed) => Either::Left(killed),
+            None => Either::Right(self.interrupts.clone().killed(unique, CallerTask::of(thread))),
+        };
         let current = serving.clone();
         let respond = move |result: Result<T, ClientError>| {
             if matches!(result, Err(ClientError::Fs(FsError::Stale))) {
@@ -186,30 +195,26 @@ impl FuseAdapter {
     }
 }
 
-/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster. A request whose timeout is
-/// extended also repeats it after a timeout.
+/// The work of [`FuseAdapter::query`]. `queries` counts it while it needs the cluster.
 pub(crate) async fn query<T, F: Future<Output = Result<T, ClientError>>>(
     admission: &Admission,
     queries: &InFlight,
     work: impl Fn(Core) -> F,
 ) -> Result<T, ClientError> {
-    loop {
-        let result = match admission.core().await {
-            Ok(core) => match queries.during(work(core.clone())).await {
-                Err(ClientError::SessionEnded { .. }) if core.has_lost_its_session() => continue,
-                result => result,
-            },
-            Err(error) => Err(error),
-        };
-        match result {
-            Err(error @ ClientError::TimedOut { .. }) => {
-                if !admission.may_repeat().await {
-                    return Err(error);
-                }
-            }
-            result => return result,
-        }
-    }
+    let queries = queries.clone();
+    admission.repeat(move |core: Core| queries.during(work(core))).await
+}
+
+/// Fails if the session has ended. Its successor may then have missed what the work has just done.
+pub(crate) fn check_session(core: &Filesystem) -> Result<(), ClientError> {
+    let session = core.backend().session();
+    if core.has_lost_its_session() { Err(ClientError::SessionEnded { session }) } else { Ok(()) }
+}
+
+/// Returns a handle that has just been opened, unless the session has ended meanwhile. The request is then repeated.
+pub(crate) fn opened(core: &Filesystem, number: u64) -> Result<Arc<FileHandle>, ClientError> {
+    check_session(core).inspect_err(|_| core.handles.release(number))?;
+    core.handles.handle(number)
 }
 
 /// Logs an error, and converts it to an errno for the kernel.

@@ -1,6 +1,6 @@
 //! The only module that uses the fuser library. This module translates the kernel's requests into calls to the
 //! `Filesystem`, which implements the file system semantics. It translates the results into replies with TTLs for the
-//! kernel's caches. Every request has a timeout, and no request blocks the threads that read the kernel's queue.
+//! kernel's caches. A fatal signal can end every request, and no request blocks the threads that read the kernel's queue.
 
 pub mod caches;
 mod callers;
@@ -21,6 +21,7 @@ pub mod xattrs;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::Journal;
@@ -55,8 +56,8 @@ pub struct FuseAdapter {
     cache_jobs: CacheJobs,
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
-    /// Whether the kernel aborts the mount if a request takes too long.
-    has_request_timeout: bool,
+    /// How long a request may wait, if the kernel aborts the mount when one takes too long.
+    longest_wait: Option<Duration>,
     /// The journal that records the outcomes of writes, if the mount can outlive this process.
     journal: Option<Arc<Journal>>,
     abilities: Abilities,
@@ -78,7 +79,7 @@ impl FuseAdapter {
         let longest_wait = request_timeout::longest_wait();
         Self {
             lock_queue: Arc::new(LockQueue::new(serving.clone(), in_flight.clone(), interrupts.clone(), longest_wait)),
-            has_request_timeout: longest_wait.is_some(),
+            longest_wait,
             serving,
             snapshots: Arc::default(),
             runtime,

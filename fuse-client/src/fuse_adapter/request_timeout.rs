@@ -1,12 +1,12 @@
-//! Limits the wait for a lock if the kernel has a timeout for FUSE requests. A single request that exceeds that timeout
-//! makes the kernel abort the mount.
+//! Limits the waits for locks and for the cluster if the kernel has a timeout for FUSE requests. A single request that
+//! exceeds that timeout makes the kernel abort the mount.
 
 use std::time::Duration;
 
 /// The kernel rounds a shorter timeout up to this number of seconds.
 const SHORTEST_TIMEOUT: u64 = 15;
 
-/// Returns how long a request may wait for a lock, if there is a limit. The kernel reads its settings when it mounts a
+/// Returns how long a request may wait, if there is a limit. The kernel reads its settings when it mounts a
 /// file system. They are absent on older kernels.
 pub(super) fn longest_wait() -> Option<Duration> {
     let settings = ["default_request_timeout", "max_request_timeout"].map(|name| {
@@ -19,7 +19,7 @@ pub(super) fn longest_wait() -> Option<Duration> {
     tracing::warn!(
         ?timeout,
         ?longest_wait,
-        "the kernel aborts this mount if one request exceeds its timeout, so long waits for locks fail; set the sysctls \
+        "the kernel aborts this mount if one request exceeds its timeout, so long waits fail; set the sysctls \
          fs.fuse.default_request_timeout and fs.fuse.max_request_timeout to 0, and mount again"
     );
     Some(longest_wait)

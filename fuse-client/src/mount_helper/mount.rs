@@ -79,7 +79,7 @@ pub(super) fn mount(call: MountCall) -> Result<(), Failure> {
     })?;
     let point = std::path::absolute(&call.directory).map_err(|error| Failure::Mount(error.to_string()))?;
     let flags = flags(&call.source, &source, &options, &point);
-    if let Err(error) = Arguments::try_parse_from([&["cairn-mount".into()], &flags[..]].concat()) {
+    if let Err(error) = Arguments::from_line(&[&[OsString::from("cairn-mount")][..], &flags[..]].concat()) {
         let text = error.to_string();
         let first = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
         return Err(Failure::Call(format!("{}: an option has an invalid value: {first}", call.directory.display())));

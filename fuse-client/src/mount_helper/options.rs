@@ -96,7 +96,7 @@ impl Options {
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
                  nodiratime, lazytime, sync, dirsync, suid, dev, noexec, nosymfollow, allow_other, nocache, \
-                 nocompress, idmap, noexport, log=FILE, {}=…, and the options for mount(8) and systemd",
+                 nocompress, idmap, noexport, hard, soft, log=FILE, {}=…, and the options for mount(8) and systemd",
                 VALUES.join("=…, ")
             ));
         }
@@ -126,6 +126,8 @@ impl Options {
             ("noexport", None) => self.noexport = true,
             ("nocache", None) => self.nocache = true,
             ("nocompress" | "compress", None) => self.nocompress = key == "nocompress",
+            // The client refuses a contradiction between these and `call_timeout_s`.
+            ("hard" | "soft", None) => self.values.push(format!("--{key}")),
             ("log", Some(file)) => self.log = Some(PathBuf::from(file)),
             _ if OF_THE_KERNEL.contains(&key) => return self.remounts,
             _ => {
@@ -217,6 +219,7 @@ mod tests {
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("idmap,X-mount.idmap=b:0:1000:1,noexport"), "--idmap --noexport");
         assert_eq!(flags("read_limit=2M,write_limit=1M,op_limit=9"), "--read-limit=2M --write-limit=1M --op-limit=9");
+        assert_eq!([flags("hard"), flags("soft,call_timeout_s=5")], ["--hard", "--soft --call-timeout-s=5"]);
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert_eq!(flags("compress,nocompress"), "--nocompress");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");

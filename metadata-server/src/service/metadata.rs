@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::errors::MIGRATING;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::rooted_ids::with_root;
@@ -23,7 +24,7 @@ use super::{
     checks, events, folder_replicas, gateways, holds, lock_releases, lock_wait, loss_reports, management,
     moved_directories, operation_log, restores, resumption, scope, tables, trash, turns,
 };
-use crate::errors::invalid;
+use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, require_session};
 use crate::leader::large_batches;
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -43,7 +44,7 @@ pub(super) async fn handle(
     peer: &PeerIdentity,
     incoming: &Incoming,
 ) -> Result<Answer, ServiceError> {
-    let leader = current.get()?;
+    let leader = current.get().map_err(|error| if is_migrating(context) { unavailable(MIGRATING) } else { error })?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
     if let MetadataRequest::Table { known } = message {
@@ -70,6 +71,13 @@ pub(super) async fn handle(
         Err(ended @ ServiceError::SessionEnded { .. }) => context.group.linearize().await.and(Err(ended)),
         Err(error) => Err(error),
     }
+}
+
+/// Returns whether this server has been elected, and still has to migrate the metadata before it serves clients.
+fn is_migrating(context: &Context) -> bool {
+    let status = context.group.status();
+    let is_elected = status.leader.as_ref().is_some_and(|leader| leader.node == status.member.node);
+    is_elected && context.upgrade.lock().migration.is_some()
 }
 
 /// Returns whether the response to a request may be `Busy`. A batch waits for no exclusive lease.

@@ -30,6 +30,7 @@ pub(crate) fn remains(core: &Filesystem) -> Remains {
         progress: core.delegations.replay_progress(),
         losses: core.shared.files.losses.all(),
         barriers: core.shared.files.losses.barriers.all(),
+        sent_mutations: core.shared.backend.metadata().sent_mutations(),
         cached_until: core.shared.backend.metadata().abandoned_leases_end(),
         ..Remains::default()
     }

@@ -30,10 +30,11 @@ use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
 use crate::calls::context::Context;
+use crate::calls::outcomes;
 use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{ClientError, SenderMemory};
-use crate::handover::WatchedWrite;
+use crate::handover::{Fate, SentMutation, WatchedWrite};
 use crate::lease::DelegatedInodes;
 use crate::lease_manager::LeaseRelease;
 
@@ -106,7 +107,7 @@ impl Router {
         write: Option<&WatchedWrite>,
     ) -> Result<T, ClientError> {
         let acquire = pin!(std::future::ready(false));
-        Ok(commit.expected.of(self.route_for(write, request, &commit.message, Vec::new(), acquire).await?)?)
+        Ok(commit.expected.of(self.route_for(write, true, request, &commit.message, Vec::new(), acquire).await?)?)
     }
 
     /// Returns the usage of an inode and the quotas that apply to it. The usage lacks what clients have buffered, so
@@ -174,31 +175,46 @@ impl Router {
         expected_dentries: Vec<TakenFor>,
         acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
     ) -> Result<MutationResult, ClientError> {
-        self.route_for(None, request, mutation, expected_dentries, acquire).await
+        self.route_for(None, false, request, mutation, expected_dentries, acquire).await
     }
 
     #[boxed]
     async fn route_for(
         &self,
         write: Option<&WatchedWrite>,
+        is_write: bool,
         request: RequestId,
         mutation: &Mutation,
         expected_dentries: Vec<TakenFor>,
         acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
     ) -> Result<MutationResult, ClientError> {
-        let result = self.route_once(write, request, mutation, expected_dentries.clone(), acquire).await;
-        if !matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) || is_release() {
-            return result;
+        // A call that is repeated must not make its own changes twice. The recovery takes care of all other mutations.
+        let mut record = None;
+        if is_write || matches!(MutationProperties::of(mutation).visible, Visible::AtOnce) {
+            if let Some(result) = outcomes::earlier_result(mutation) {
+                return Ok(result);
+            }
+            record = outcomes::begin(mutation);
         }
-        self.room_requests.ask().await;
-        self.delegations.store_whole_log().await?;
-        self.route_once(write, request, mutation, expected_dentries, pin!(std::future::ready(false))).await
+        let record = record.as_ref();
+        let mut result = self.route_once(write, record, request, mutation, expected_dentries.clone(), acquire).await;
+        if matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) && !is_release() {
+            self.room_requests.ask().await;
+            self.delegations.store_whole_log().await?;
+            let acquire = pin!(std::future::ready(false));
+            result = self.route_once(write, record, request, mutation, expected_dentries, acquire).await;
+        }
+        if let (Some(record), Ok(result)) = (record, &result) {
+            record.set(Fate::Applied(result.clone()));
+        }
+        result
     }
 
     #[boxed]
     async fn route_once(
         &self,
         write: Option<&WatchedWrite>,
+        record: Option<&SentMutation>,
         request: RequestId,
         mutation: &Mutation,
         expected_dentries: Vec<TakenFor>,
@@ -241,7 +257,7 @@ impl Router {
             is_visible_at_once,
             is_write_back,
             expected_dentries,
-            write.cloned(),
+            (write.cloned(), record.cloned()),
             deadline.clone(),
         ));
         if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
@@ -255,6 +271,7 @@ impl Router {
             // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.
             (&[inode], Shortcut::Log(file))
                 if write.is_none()
+                    && record.is_none()
                     && self.delegations.performs_mutations_locally()
                     && self.has_exclusive_lease(file) =>
             {

@@ -15,7 +15,7 @@ use crate::calls::context::{Deadline, user};
 use crate::calls::renamed_inodes;
 use crate::cluster::{Changed, ClientError, SenderMemory};
 use crate::filesystem::shared::Shared;
-use crate::handover::{Outcome, WatchedWrite};
+use crate::handover::{Outcome, SentMutation, WatchedWrite};
 use crate::kernel::kernel_caches::KernelCaches;
 use crate::lease::{LocalMutation, MutationScope, NameEffect, NamesBefore};
 use crate::lease_manager::LeaseManager;
@@ -37,6 +37,8 @@ pub(super) struct SuspendedEntries {
     user: Option<u32>,
     /// The write of an application that the mutation commits.
     write: Option<WatchedWrite>,
+    /// See [`SenderMemory::record`].
+    record: Option<SentMutation>,
     /// The mutation is not sent again after this.
     deadline: Option<Deadline>,
     inner: Mutex<Inner>,
@@ -58,7 +60,7 @@ impl SuspendedEntries {
         is_visible_at_once: bool,
         is_write_back: bool,
         expected_dentries: Vec<TakenFor>,
-        write: Option<WatchedWrite>,
+        (write, record): (Option<WatchedWrite>, Option<SentMutation>),
         deadline: Option<Deadline>,
     ) -> Self {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
@@ -76,6 +78,7 @@ impl SuspendedEntries {
             is_visible_at_once,
             is_write_back,
             write,
+            record,
             deadline,
             removes: matches!(
                 mutation,
@@ -180,6 +183,10 @@ impl SenderMemory for SuspendedEntries {
 
     fn check_wanted(&self) -> Result<(), ClientError> {
         self.deadline.as_ref().map_or(Ok(()), |deadline| deadline.check("change"))
+    }
+
+    fn record(&self) -> Option<&SentMutation> {
+        self.record.as_ref()
     }
 
     fn is_stamped(&self, stamp: Stamp) {

@@ -100,6 +100,10 @@ impl Writeback {
         let result = self.sync_all(caller.request).await;
         let report = || {
             check_deadline("fsync")?;
+            if let Err(ClientError::TimedOut { .. }) = result {
+                // The call may be repeated, so a loss must stay unreported.
+                return result;
+            }
             let has_lost = self.shared.files.losses.take_for_directory(directory, caller.user());
             if has_lost { result.and(Err(FsError::Io.into())) } else { result }
         };

@@ -17,6 +17,7 @@ mod full_metadata;
 mod handover;
 mod handover_crash;
 mod handover_support;
+mod hard_mounts;
 mod idle;
 mod kept_entries;
 mod kept_locks;

@@ -21,8 +21,6 @@ use super::support::{BEYOND_LEASE, BOUND, LONG_SESSIONS};
 
 /// The program that runs and checks the applications.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/applications.py");
-/// The default time after which a client gives up a call, in seconds, less a margin.
-const CALL_TIMEOUT: f64 = 29.0;
 
 /// One line of the program's output.
 #[derive(Debug, Deserialize)]
@@ -41,9 +39,7 @@ impl Step {
 
     fn is_acceptable(&self, kills: &[Range<f64>]) -> bool {
         let has_met_kill = kills.iter().any(|kill| self.begin < kill.end && kill.start < self.end);
-        self.error.is_none()
-            || (self.end - self.begin > CALL_TIMEOUT && self.may_have_seen("timed out"))
-            || (has_met_kill && self.may_have_seen("Input/output error"))
+        self.error.is_none() || (has_met_kill && self.may_have_seen("Input/output error"))
     }
 }
 

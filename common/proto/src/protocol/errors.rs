@@ -102,6 +102,9 @@ pub enum FsError {
     Conflict,
 }
 
+/// The reason in [`ServiceError::Unavailable`] by which a client recognizes that the leader will serve after a migration.
+pub const MIGRATING: &str = "the leader is migrating the metadata";
+
 /// The reason why a server did not execute a request. Nothing was changed unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ServiceError {

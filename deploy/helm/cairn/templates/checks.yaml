@@ -29,7 +29,7 @@
     {{- fail (printf "storageClass.parameters.mode is a number, so it can mean 0%s or %d. Put it in quotes" $octal (int $mode)) }}
   {{- end }}
 {{- end }}
-{{- $options := splitList " " "ro rw noatime strictatime relatime nodiratime noexec nosuid nodev nosymfollow sync dirsync nocache nocompress idmap" }}
+{{- $options := splitList " " "ro rw noatime strictatime relatime nodiratime noexec nosuid nodev nosymfollow sync dirsync nocache nocompress idmap hard soft" }}
 {{- range join "," (.mountOptions | default list) | splitList "," | compact }}
   {{- if regexMatch "^cached_files=[1-9][0-9]{0,17}$" . }}
     {{- $files := trimPrefix "cached_files=" . | atoi }}

@@ -55,12 +55,6 @@ impl CallerTask {
         is_rename(&self.prompt_system_call().await?)
     }
 
-    /// Returns whether the thread is known to wait in a page fault, and has no fatal signal.
-    pub(crate) async fn waits_for_page(self) -> bool {
-        self.prompt_system_call().await.is_some_and(|line| is_page_fault(&line))
-            && self.status().is_some_and(|status| !status.is_killed())
-    }
-
     /// Works like [`Self::system_call`], but takes at most [`READ_TIMEOUT`], even if the read of /proc blocks.
     async fn prompt_system_call(self) -> Option<String> {
         let reading = async {
@@ -163,12 +157,6 @@ fn is_rename(line: &str) -> Option<bool> {
     (number >= 0 && words.next_back()? != "0x0").then(|| RENAMES.contains(&number))
 }
 
-/// Returns whether a line of /proc/TID/syscall shows a thread that sleeps outside a system call. One that has exited has no
-/// program counter. A thread that has been stopped matches too.
-fn is_page_fault(line: &str) -> bool {
-    line.starts_with("-1 ") && line.split_ascii_whitespace().next_back() != Some("0x0")
-}
-
 /// Parses a line of /proc/TID/syscall, which contains the system call number followed by the arguments.
 fn is_ofd_lock(line: &str) -> bool {
     let mut words = line.split_ascii_whitespace();
@@ -222,12 +210,6 @@ mod tests {
         let line = |number: i64, counter| is_rename(&format!("{number} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd {counter}\n"));
         assert_eq!([line(libc::SYS_renameat2, "0x7f0e"), line(libc::SYS_openat, "0x7f0e")], [Some(true), Some(false)]);
         assert_eq!([line(libc::SYS_io_uring_enter, "0x0"), line(-1, "0x7f0e")], [None; 2]);
-    }
-
-    #[test]
-    fn only_a_live_thread_outside_a_system_call_is_in_a_page_fault() {
-        let lines = ["-1 0x7ffd 0x7f0e\n", "-1 0x0 0x0\n", "0 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f0e\n", ""];
-        assert_eq!(lines.map(is_page_fault), [true, false, false, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::mem::DropGuard;
 use std::sync::Arc;
 
+use cairn_proto::limits::CALL_TIMEOUT;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -28,10 +29,13 @@ impl Interrupts {
         delivered.map(move |_| drop(waiting))
     }
 
-    /// Completes when the caller has a fatal signal. Applications do not expect a file to fail at other signals, so this
-    /// never completes for a caller that is not visible.
+    /// Completes when the caller has a fatal signal. Applications do not expect a file to fail at other signals. For a
+    /// caller that is not visible, any signal may be fatal, so this completes [`CALL_TIMEOUT`] after the first one.
     pub(crate) async fn killed(self: Arc<Self>, unique: u64, task: CallerTask) {
         self.signaled(unique).await;
+        if task.status().is_none() {
+            return tokio::time::sleep(CALL_TIMEOUT).await;
+        }
         while !task.status().is_some_and(|status| status.is_killed()) {
             self.signaled(unique).await;
         }

@@ -1,5 +1,5 @@
-//! Finds the processes that have certain files of a mount open. This only helps a user to find a program, and decides
-//! nothing. The search sends no request to any file system.
+//! Finds the processes that have certain files of a mount open. The search may miss a process, and sends no request to
+//! any file system.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,6 +1,8 @@
 //! Handles the requests that open a live file, and those that read, write or store its data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::filesystem::Caller;
@@ -8,8 +10,10 @@ use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::filesystem::writes::Buffering;
 use cairn_client::handover::WatchedWrite;
+use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::lifecycle::request::{Admission, Wait};
 use cairn_client::snapshots::is_tagged;
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use fuser::{
     Errno, FileHandle, INodeNo, LockOwner, OpenFlags, ReplyCopyFileRange, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
@@ -17,10 +21,12 @@ use fuser::{
 };
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::caches::kernel::Kernel;
 use crate::fuse_adapter::caches::truncations::End;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
+use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::convert::{allocate_mode, goes_past_pages, inode, open_options};
-use crate::fuse_adapter::dispatch::{Call, Core, query};
+use crate::fuse_adapter::dispatch::{Call, Core, check_session, opened, query};
 use crate::fuse_adapter::handover::adoption::watch_write;
 use crate::fuse_adapter::locking::background_requests::Background;
 use crate::fuse_adapter::replies::{reply_data, reply_empty, reply_offset, reply_written};
@@ -29,8 +35,23 @@ use crate::fuse_adapter::replies::{reply_data, reply_empty, reply_offset, reply_
 /// every block size.
 const MAX_COPY_BYTES: u32 = 1 << 31;
 
+/// How often a writeback that waits looks for a killed process. Each search reads the descriptors of all processes.
+const OPENERS_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A file and its handle, as the kernel sends them.
 type Open = (INodeNo, FileHandle);
+
+/// Completes when a process that has this file open has a fatal signal. Linux lets it exit only after the writeback of
+/// its mappings, for which it sends no interrupt.
+async fn until_opener_is_killed(kernel: Arc<Kernel>, inode: InodeId) {
+    loop {
+        tokio::time::sleep(OPENERS_INTERVAL).await;
+        let openers = kernel.openers(BTreeSet::from([inode])).await;
+        if openers.iter().any(|opener| CallerTask::of(opener.pid).status().is_some_and(|status| status.is_killed())) {
+            return;
+        }
+    }
+}
 
 impl FuseAdapter {
     pub(crate) fn open(&self, call: Call, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
@@ -43,7 +64,7 @@ impl FuseAdapter {
         let (serving, abilities, queries) = (self.serving.clone(), self.abilities, self.kernel.moved.calls.clone());
         let open = move |core: Core| async move {
             let number = core.handles.open(caller, ino, options).await?;
-            Ok((number, abilities.fopen_flags(&*core.handles.handle(number)?)))
+            Ok((number, abilities.fopen_flags(&*opened(&core, number)?)))
         };
         let reply = |result| match result {
             Ok((number, flags)) => reply.opened(FileHandle(number), flags),
@@ -108,7 +129,6 @@ impl FuseAdapter {
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
         let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         let delayed = (is_delayed && fills_pages).then(|| core.cache.pages().read_is_delayed(inode(ino)));
-        self.wait_through_page_faults(&mut call, size);
         self.query(call, work, move |result| {
             let length = result.as_ref().map_or(0, Bytes::len);
             measured.transferred(length, 0);
@@ -160,25 +180,36 @@ impl FuseAdapter {
         }
         // No `stat` waits while this write waits for the cluster.
         drop(extension);
-        let reply = move |result| {
+        // The client keeps late pages, and later syncs wait for them. On a hard mount, the file's other users must not
+        // get the error of a writeback that has ended early.
+        let kept = (write.stores_mapping && core.settings().is_hard).then_some(data.len() as u32);
+        let reply = move |result: Result<u32, Errno>| {
             let _extension = begin_extension();
-            reply(result);
+            reply(kept.filter(|_| result == Err(Errno::ETIMEDOUT)).map_or(result, Ok));
         };
+        if kept.is_some() {
+            call.killed = Some(Box::pin(until_opener_is_killed(self.kernel.clone(), write.inode)));
+        }
         let data = Bytes::copy_from_slice(data);
-        let delayed = if is_delayed { core.kernel_writes.delay_write(&write, &data) } else { None };
+        let mut delayed = if is_delayed { core.kernel_writes.delay_write(&write, &data) } else { None };
         let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
         let writeback = write.stores_mapping.then(|| self.kernel.releases.begin(Background::Writeback(write.inode)));
-        let work = async move |admission: Admission| {
+        let work = move |admission: Admission| async move {
             let _pending = (change, page_lock, writeback);
             if write.stores_mapping {
                 return admission.write_back(caller, write, data).await;
             }
-            let core = admission.core().await.inspect_err(|_| admission.current().kernel_writes.abandon(&write))?;
-            // The write records its bytes for READs before its first wait, so there is no gap between the two records.
-            let writing = core.kernel_writes.write(caller, write, data, watched.as_ref());
-            let written = futures::future::join(writing, async move { drop(delayed) }).await.0?;
-            core.updates.clear_setgid_after_change(caller, write.inode, groups_of(task)).await?;
-            Ok(written)
+            let attempt = move |core: Core| {
+                let (data, watched, delayed) = (data.clone(), watched.clone(), delayed.take());
+                async move {
+                    // The write records its bytes for READs before its first wait, so there is no gap between the two
+                    // records.
+                    let writing = core.kernel_writes.write(caller, write, data, watched.as_ref());
+                    let written = futures::future::join(writing, async move { drop(delayed) }).await.0?;
+                    core.updates.clear_setgid_after_change(caller, write.inode, groups_of(task)).await.map(|()| written)
+                }
+            };
+            admission.repeat(attempt).await.inspect_err(|_| admission.current().kernel_writes.abandon(&write))
         };
         self.run(call, work, reply, drop);
     }
@@ -208,7 +239,8 @@ impl FuseAdapter {
                 }
             };
             // The locks are released even if the flush fails.
-            futures::join!(flush, unlock).0
+            let flushed = futures::join!(flush, unlock).0;
+            if has_locks { check_session(&core).and(flushed) } else { flushed }
         };
         self.perform(call, work, |result| reply_empty(reply, result));
     }
@@ -246,7 +278,8 @@ impl FuseAdapter {
 
     pub(crate) fn fallocate(&self, mut call: Call, (ino, fh): Open, range: (u64, u64), mode: i32, reply: ReplyEmpty) {
         let Some((mode, keep_size)) = allocate_mode(mode) else { return reply.error(Errno::EOPNOTSUPP) };
-        let (caller, task, changing) = (self.identify(&mut call), call.task(), self.kernel.begin_change(inode(ino)));
+        let (caller, task, changing) =
+            (self.identify(&mut call), call.task(), Arc::new(self.kernel.begin_change(inode(ino))));
         let work = async move |core: Core| {
             let _changing = changing;
             core.updates.allocate(caller, &*core.handles.handle(fh.0)?, range, mode, keep_size).await?;
@@ -265,7 +298,7 @@ impl FuseAdapter {
     ) {
         let [(ino_in, fh_in, offset_in), (ino_out, fh_out, offset_out)] = files;
         let (caller, task, changing) =
-            (self.identify(&mut call), call.task(), self.kernel.begin_change(inode(ino_out)));
+            (self.identify(&mut call), call.task(), Arc::new(self.kernel.begin_change(inode(ino_out))));
         // The length is limited because the response of older kernels cannot express a larger byte count. After a
         // short copy, applications request the remainder.
         let length = length.min(u64::from(MAX_COPY_BYTES));

@@ -56,15 +56,20 @@ impl ListingReply for ReplyDirectoryPlus {
 }
 
 /// A reply that is being filled. It is dropped if the call times out, and then sends ETIMEDOUT instead of fuser's EIO.
-pub(crate) struct Unsent<R: ListingReply>(Option<R>);
+pub(crate) struct Unsent<R: ListingReply> {
+    reply: Option<R>,
+    /// Whether the reply has entries.
+    is_begun: bool,
+}
 
 impl<R: ListingReply> Unsent<R> {
     pub(crate) fn get(&mut self) -> &mut R {
-        self.0.as_mut().expect("a reply is only taken in order to send it")
+        self.is_begun = true;
+        self.reply.as_mut().expect("a reply is only taken in order to send it")
     }
 
     fn send(&mut self, result: Result<(), Errno>) {
-        if let Some(reply) = self.0.take() {
+        if let Some(reply) = self.reply.take() {
             reply.send(result);
         }
     }
@@ -77,18 +82,34 @@ impl<R: ListingReply> Drop for Unsent<R> {
 }
 
 impl FuseAdapter {
-    /// Runs `fill` within the call timeout, as soon as a `Filesystem` is ready, and sends the reply that it returns.
+    /// Runs `fill` as soon as a `Filesystem` is ready, and again after an outage. Sends the reply that it returns.
     pub(crate) fn run_listing<R, C, F>(&self, call: Call, reply: R, fill: C)
     where
         R: ListingReply,
-        C: FnOnce(Core, Unsent<R>) -> F + Send + 'static,
+        C: FnOnce(Core, Unsent<R>) -> F + Clone + Send + 'static,
         F: Future<Output = (Result<(), ClientError>, Unsent<R>)> + Send + 'static,
     {
         debug_assert_eq!(call.request.wait, Wait::Cancelable, "the work owns the reply");
-        let (operation, request, reply) = (call.operation, call.caller.request, Unsent(Some(reply)));
-        let work = async move |admission: Admission| match admission.core().await {
-            Ok(core) => Ok(fill(core, reply).await),
-            Err(error) => Ok((Err(error), reply)),
+        let (operation, request) = (call.operation, call.caller.request);
+        let empty = Unsent { reply: Some(reply), is_begun: false };
+        let work = move |admission: Admission| async move {
+            let mut unsent = empty;
+            loop {
+                let core = match admission.core().await {
+                    Ok(core) => core,
+                    Err(error) => return Ok((Err(error), unsent)),
+                };
+                let filling = fill.clone()(core.clone(), unsent);
+                let (listed, reply) = filling.await;
+                let Err(error) = listed else { return Ok((Ok(()), reply)) };
+                if !admission.may_repeat(&core, &error).await {
+                    return Ok((Err(error), reply));
+                } else if reply.is_begun {
+                    // The kernel asks for the rest.
+                    return Ok((Ok(()), reply));
+                }
+                unsent = reply;
+            }
         };
         let respond = move |result: Result<(Result<(), ClientError>, Unsent<R>), Errno>| {
             if let Ok((listed, mut reply)) = result {

@@ -15,7 +15,7 @@ use fuser::{FileHandle, Generation, INodeNo, Mode, OpenFlags, ReplyCreate, Reply
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::convert::{file_attr, inode, mode_bits, name, open_options};
-use crate::fuse_adapter::dispatch::{Call, Core};
+use crate::fuse_adapter::dispatch::{Call, Core, opened};
 use crate::fuse_adapter::replies::{checked, reply_made};
 
 /// A directory and a name in it, as the kernel sends them.
@@ -67,15 +67,18 @@ impl FuseAdapter {
         &self,
         call: Call,
         place: Option<(InodeId, Name)>,
-        work: impl FnOnce(Core) -> F + Send + 'static,
+        work: impl FnOnce(Core) -> F + Clone + Send + 'static,
         reply: ReplyCreate,
     ) {
         let (serving, abilities) = (self.serving.clone(), self.abilities);
-        let work = async move |admission: Admission| {
-            let core = admission.core().await?;
-            let (attributes, number) = work(core.clone()).await?;
-            Ok((attributes, number, abilities.fopen_flags(&*core.handles.handle(number)?)))
+        let attempt = move |core: Core| {
+            let work = work.clone();
+            async move {
+                let (attributes, number) = work(core.clone()).await?;
+                opened(&core, number).map(|handle| (attributes, number, abilities.fopen_flags(&handle)))
+            }
         };
+        let work = move |admission: Admission| async move { admission.repeat(attempt).await };
         let kernel = self.kernel.clone();
         let reply = move |result| match result {
             Ok((attributes, number, flags)) => {

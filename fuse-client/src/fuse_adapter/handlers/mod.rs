@@ -7,7 +7,6 @@ pub(super) mod listing;
 pub(super) mod listing_reply;
 pub(super) mod making;
 mod moved_files;
-mod page_faults;
 pub(super) mod renames;
 pub(super) mod requests;
 pub(super) mod space;

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,7 +127,9 @@ impl FuseAdapter {
             }
             Err(errno) => reply.error(errno),
         };
-        if self.core().cache.may_list(directory) {
+        // The successor of a session that has ended would not learn of a new handle.
+        let core = self.core();
+        if core.cache.may_list(directory) && !core.has_lost_its_session() {
             return respond(Ok(()));
         }
         self.query(call, move |core| async move { core.directories.check_listing(request, directory).await }, respond);
@@ -175,7 +178,7 @@ impl FuseAdapter {
             } else if stores_first {
                 guard.store(&admission.current(), pid).await?;
             }
-            let asking = async { admission.core().await?.lookups.space(caller, of).await };
+            let asking = admission.repeat(move |core: Core| async move { core.lookups.space(caller, of).await });
             bounded_for_unmount(pid, "space", asking).await.inspect(|answer| space.answered(of, begun, *answer))
         };
         let guard = self.unmount_guard.clone();
@@ -203,12 +206,16 @@ impl FuseAdapter {
         let caller = self.identify(&mut call);
         // The client may not have seen the caller of the STATFS with which the mount of an overlay began.
         let kernel = self.upper_layers.notice(&key, &value).then(|| self.kernel.clone());
-        let work = async move |admission: Admission| {
+        let refusal = refusal_of(need_to_set_xattr(&key));
+        let attempt = move |core: Core| {
+            let (key, value) = (key.clone(), value.clone());
+            async move { core.updates.set_xattr(caller, inode(ino), key, value, mode).await }
+        };
+        let work = move |admission: Admission| async move {
             if let Some(kernel) = kernel {
                 kernel.invalidate_all_names().await;
             }
-            let refusal = refusal_of(need_to_set_xattr(&key));
-            admission.core().await?.updates.set_xattr(caller, inode(ino), key, value, mode).await.map_err(refusal)
+            admission.repeat(attempt).await.map_err(refusal)
         };
         self.run(call, work, |result| reply_empty(reply, result), drop);
     }
@@ -265,7 +272,7 @@ impl FuseAdapter {
         // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && asked.size.is_none());
         let refusal = refusal_of(need_to_change(&changes));
-        let changing = self.kernel.begin_change(inode(ino));
+        let changing = Arc::new(self.kernel.begin_change(inode(ino)));
         let truncation = asked.size.and_then(|size| {
             self.kernel.truncations.begin(inode(ino), self.core().last_size(inode(ino)), size, call.thread)
         });

@@ -91,7 +91,7 @@ pub async fn take_over(
         let offered = Offered::check(held, root)?;
         let lock = wait_for_lock(&offered.files).await?;
         let left = offered.left_with_holder()?;
-        let mounted = offered.serve(connector, path, left).await?;
+        let mounted = offered.serve(connector, path, left, connector.settings().is_hard).await?;
         return Ok((mounted, Transferable { files: offered.files, lock, predecessor: None }));
     }
     let socket = socket()?;
@@ -105,7 +105,8 @@ pub async fn take_over(
             return Err(error);
         }
     };
-    let mounted = offered.serve(connector, path, left).await?;
+    // The previous client waits for the result. If this fails, a supervisor starts a successor that waits longer.
+    let mounted = offered.serve(connector, path, left, false).await?;
     let predecessor = Some((listener.into(), channel));
     Ok((mounted, Transferable { files: offered.files, lock: lock.into(), predecessor }))
 }
@@ -203,8 +204,14 @@ impl Offered {
         }
     }
 
-    /// Starts serving the mount. No other process serves it any more.
-    async fn serve(&self, connector: &Connector, path: &Path, left: Left) -> Result<Mounted, TakeOverError> {
+    /// Starts serving the mount. No other process serves it any more. With `waits`, this outlasts any outage.
+    async fn serve(
+        &self,
+        connector: &Connector,
+        path: &Path,
+        left: Left,
+        waits: bool,
+    ) -> Result<Mounted, TakeOverError> {
         self.files.clear_suspension()?;
         let (record, waiting_locks, has_crashed) = match left {
             Left::Suspended(record, waiting_locks) => (record, waiting_locks, false),
@@ -215,8 +222,9 @@ impl Offered {
             }
         };
         let (kernel, snapshots) = (Arc::new(Kernel::new(connector.settings().rates)), Arc::<SnapshotTree>::default());
-        let starting = tokio::time::timeout(SUCCESSOR_TIMEOUT, self.start_core(connector, record, &kernel, &snapshots));
-        let (core, leftovers) = starting.await.map_err(|_| {
+        let starting = self.start_core(connector, record, &kernel, &snapshots);
+        let started = if waits { Ok(starting.await) } else { tokio::time::timeout(SUCCESSOR_TIMEOUT, starting).await };
+        let (core, leftovers) = started.map_err(|_| {
             io::Error::other("the cluster has not granted a session in time; check it with 'cairnctl status'")
         })??;
         let mut adapter = FuseAdapter::new(core.clone(), tokio::runtime::Handle::current());
@@ -245,9 +253,15 @@ impl Offered {
                 Err(error) => tracing::warn!(%error, "cannot continue the previous session; opening a new one"),
             }
         }
+        let mut answered_since = Instant::now();
         loop {
             match connector.recover(&self.journal, kernel.clone(), snapshots).await {
                 Err(error) if !error.is_configuration_error() => {
+                    if error.is_timeout() {
+                        answered_since = Instant::now();
+                    } else if answered_since.elapsed() >= SUCCESSOR_TIMEOUT {
+                        return Err(error);
+                    }
                     tracing::error!(%error, "no new session yet; all calls wait until the client has opened one");
                 }
                 result => return result,

@@ -89,9 +89,9 @@ impl LockQueue {
         self.device.get_or_init(|| device);
     }
 
-    /// Waits for the lock, a signal or a suspension. There is no overall timeout, unless the kernel has one. The wait
-    /// for a session has one, and so has each attempt. The `Filesystem` releases a lock that is granted after the wait
-    /// has ended.
+    /// Waits for the lock, a signal or a suspension. There is no overall timeout, unless the kernel has one. On a soft
+    /// mount, the wait for a session has one, and so has each attempt. The `Filesystem` releases a lock that is granted
+    /// after the wait has ended.
     pub(crate) async fn wait(
         self: Arc<Self>,
         admission: Admission,
@@ -156,7 +156,9 @@ impl LockQueue {
                 filesystem.lock_waiting(request, asked.handle, lock, &mut ended).await
             };
             // The recovery releases a lock that the cluster may have granted, so the wait can begin again.
-            if matches!(result, Err(ClientError::SessionEnded { .. })) && filesystem.has_lost_its_session() {
+            if let Err(error) = &result
+                && admission.may_repeat(&filesystem, error).await
+            {
                 continue;
             }
             // Linux reports no deadlock to an OFD lock, because another thread may still release the open file's locks.

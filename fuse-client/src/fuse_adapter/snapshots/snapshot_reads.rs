@@ -81,9 +81,11 @@ impl FuseAdapter {
         };
         let (tree, request) = (self.snapshots.clone(), call.caller.request);
         let (opened, closing) = (tree.clone(), tree.clone());
-        let work = async move |admission: Admission| {
-            tree.open(admission.core().await?.snapshots(), request, InodeId(ino.0), access).await
+        let attempt = move |core: Core| {
+            let tree = tree.clone();
+            async move { tree.open(core.snapshots(), request, InodeId(ino.0), access).await }
         };
+        let work = move |admission: Admission| async move { admission.repeat(attempt).await };
         // In a snapshot, the pages stay valid, because the inode number refers to the same bytes as long as the kernel
         // has the inode.
         let reply = move |result| match result {
@@ -107,7 +109,6 @@ impl FuseAdapter {
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
         let (pending, measured) =
             (self.kernel.releases.begin(Background::Read { handle: fh.0 }), std::mem::take(&mut call.measured));
-        self.wait_through_page_faults(&mut call, size);
         self.query(call, work, move |result| {
             let length = result.as_ref().map_or(0, Vec::len);
             measured.transferred(length, 0);

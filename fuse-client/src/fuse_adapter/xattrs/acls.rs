@@ -1,5 +1,7 @@
 //! Handles the requests that set or remove an access control list.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cairn_proto::grant_rules::Need;
 use cairn_proto::ids::InodeId;
@@ -22,7 +24,8 @@ impl FuseAdapter {
         kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, task, changing) = (self.identify(&mut call), call.task(), self.kernel.begin_change(inode));
+        let (caller, task, changing) =
+            (self.identify(&mut call), call.task(), Arc::new(self.kernel.begin_change(inode)));
         let (kernel, has_upper_layers) = (self.kernel.clone(), self.upper_layers.exist());
         let may_change_mode = kind == AclKind::Access && acl.is_some();
         let must_decide = may_change_mode && !self.abilities.reports_acl_setgid;

@@ -10,7 +10,9 @@ pub use super::lease_grant::{
     ChangeEffects, Covered, LeaseGrant, LeaseRecall, RecallOptions, RecallScope, SessionEvent,
 };
 pub use super::mutation::{LoggedOperation, Mutation, MutationResult, NewNode, TakenFor};
-pub use super::mutation_options::{AllocateMode, AttributeChanges, OpenMode, RenameMode, TimeChange, XattrMode};
+pub use super::mutation_options::{
+    AllocateMode, AttributeChanges, OpenMode, Placement, RenameMode, TimeChange, XattrMode,
+};
 pub use super::query::{Query, QueryResult};
 pub use super::statfs::Statfs;
 pub use super::xattr_presence::XattrPresence;

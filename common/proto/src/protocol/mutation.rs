@@ -13,7 +13,7 @@ use crate::posix_acl::AclKind;
 use crate::protocol::FsError;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
-use crate::protocol::mutation_options::{AllocateMode, AttributeChanges, OpenMode, RenameMode, XattrMode};
+use crate::protocol::mutation_options::{AllocateMode, AttributeChanges, OpenMode, Placement, RenameMode, XattrMode};
 use crate::protocol::publication::{Condition, Content, Publication};
 use crate::protocol::trash::TrashKey;
 use crate::protocol::unnested::unnested;
@@ -445,6 +445,31 @@ pub enum Mutation {
         /// The bits to clear, even if they are also in `set`.
         clear: u32,
     },
+    /// Stores what a client has buffered for a file: a truncation, then data as in `CommitStored`, then attribute
+    /// changes. It takes effect as a whole or not at all. If it is refused in a batch, the whole batch is
+    /// [undone](MutationResult::BatchUndone), so that no later name is stored without it.
+    Flush {
+        /// The file.
+        inode: InodeId,
+        /// As in `Commit`, with the offsets that the client has shown to applications. There may be none.
+        extents: Vec<NewExtent>,
+        /// As in `CommitStored`.
+        generations: Vec<Generation>,
+        /// What the extents mean for the file's other data.
+        placement: Placement,
+        /// The time of the newest write or of the truncation. It is ignored if there is neither.
+        mtime: Option<Timestamp>,
+        /// As in `Commit`, also for the truncation.
+        clear_suid_sgid: bool,
+        /// Changes that [were kept in memory](AttributeChanges::was_kept_in_memory), without a size.
+        changes: Option<Box<AttributeChanges>>,
+    },
+    /// An `AcquireExclusive` for a file that an application is about to empty and write again. Only under the lease are
+    /// both stored together, so the leader grants it even if it is unlikely to pay for its recall.
+    AcquireToRewrite {
+        /// The file, which the session has open for writing.
+        inode: InodeId,
+    },
 }
 
 crate::requests! {
@@ -475,6 +500,10 @@ crate::requests! {
     CommitMerged -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
     PublishFile -> Attributes: { Node { attributes, .. } => attributes }
     ChangeMode -> Attributes: { Attributes(attributes) => attributes }
+    Flush -> Attributes: { Attributes(attributes) => attributes }
+    AcquireToRewrite -> (Attributes, bool, Option<Vec<Extent>>): {
+        Opened { attributes, exclusive, extents } => (attributes, exclusive, extents)
+    }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -508,7 +537,8 @@ impl LoggedOperation {
     /// or release a file, and the file's buffers keep their changes until the cluster has responded.
     pub fn is_acknowledged(&self) -> bool {
         match &self.mutation {
-            Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::Release { .. } => false,
+            Mutation::Commit { .. } | Mutation::CommitStored { .. } => false,
+            Mutation::Flush { .. } | Mutation::Release { .. } => false,
             Mutation::SetAttributes { changes, .. } => !changes.was_kept_in_memory(),
             _ => true,
         }
@@ -566,6 +596,8 @@ impl Mutation {
             }
             Self::Open { inode, .. }
             | Self::AcquireExclusive { inode }
+            | Self::AcquireToRewrite { inode }
+            | Self::Flush { inode, .. }
             | Self::SetAttributes { inode, .. }
             | Self::ChangeMode { inode, .. }
             | Self::Commit { inode, .. }
@@ -656,6 +688,11 @@ pub enum MutationResult {
     Leased {
         /// The requested inodes on which the session now holds the exclusive lease.
         inodes: Vec<InodeId>,
+    },
+    /// A batch has changed nothing, because it has a `Flush` that was refused.
+    BatchUndone {
+        /// All flushes that were refused.
+        refused: Vec<(u32, FsError)>,
     },
 }
 

@@ -122,3 +122,18 @@ impl AttributeChanges {
         self.ctime.is_some()
     }
 }
+
+/// How the buffered data of a file relates to its stored data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Placement {
+    /// The data belongs at its offsets.
+    #[default]
+    Offsets,
+    /// The file was truncated to zero before the data was written.
+    Replacement,
+    /// All of the data was appended. If another session has changed the file since the sender lost its lease, the part
+    /// that the sender has not stored before moves to the file's present end.
+    Appended,
+    /// Like `Appended`, but the client held a lock meanwhile. The data moves only if the session has lost no lock.
+    AppendedUnderLock,
+}

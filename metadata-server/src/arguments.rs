@@ -49,14 +49,20 @@ pub enum Command {
     Recover(RecoverArguments),
     /// Restore a backup after the loss of all metadata servers.
     ///
-    /// Creates a new metadata group from a file that `cairnctl meta backup` wrote.
+    /// Creates a new metadata group from a file that `cairnctl meta backup` wrote. When the server starts, it learns
+    /// from the chunk servers which rights were withdrawn after the backup, and serves nobody until then.
     #[command(after_help = examples(&[
-        (
-            "Restore a backup, and keep the revocations and grants that are newer",
-            "cairn-meta restore /backup/cairn-metadata --config /etc/cairn/meta1.toml --access-list access-list.json",
-        ),
+        ("Restore a backup", "cairn-meta restore /backup/cairn-metadata --config /etc/cairn/meta1.toml"),
     ]))]
     Restore(RestoreArguments),
+    /// End the suspension of access after a restore or a recovery, although access lists are missing.
+    ///
+    /// Run this command on the machine of the running server. Every certificate, grant and S3 right that the cluster
+    /// lists becomes valid, even if it was withdrawn in the lost period.
+    #[command(after_help = examples(&[
+        ("Continue without a chunk server that is lost for good", "cairn-meta confirm --config /etc/cairn/meta1.toml"),
+    ]))]
+    Confirm(ConfirmArguments),
     /// Return to the metadata from before an upgrade.
     ///
     /// Stop all metadata servers, and run this command on each of them at the same time. It refuses if the cluster has
@@ -86,14 +92,14 @@ pub struct RestoreArguments {
     /// Configuration file (TOML) of the new server. The server's data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The file `access-list.json` from the data directory of a chunk server that ran until the failure. It has the
-    /// revocations, grants and machines since the backup. Required unless `--no-access-list` is given.
+}
+
+/// `cairn-meta confirm`
+#[derive(Args)]
+pub struct ConfirmArguments {
+    /// Configuration file (TOML) of the restored or recovered server, which must be running.
     #[arg(long, value_name = "FILE")]
-    pub access_list: Option<PathBuf>,
-    /// Restore without a list, because no server has kept one. Certificates that were revoked after the backup become
-    /// valid again, and narrowed grants become wide again.
-    #[arg(long, conflicts_with = "access_list")]
-    pub no_access_list: bool,
+    pub config: PathBuf,
 }
 
 /// `cairn-meta recover`

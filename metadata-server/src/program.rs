@@ -16,12 +16,14 @@ use anyhow::{Context, bail};
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, Identity, read_access_list};
 use cairn_net::membership::{LeaderSearch, RENEWED, follow_access_list, keep_renewed};
+use cairn_net::transport::ask;
 use cairn_net::transport::quic::{QuicServer, QuicTransport, close_before_exit};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
+use cairn_proto::typed;
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::durable_file;
 use cairn_runtime::idle_memory::{self, HugePages};
@@ -35,7 +37,9 @@ use cairn_runtime::workers;
 use clap::Parser;
 use tokio::runtime::Handle;
 
-use crate::arguments::{Arguments, Command, FormatArguments, RecoverArguments, RestoreArguments, RollBackArguments};
+use crate::arguments::{
+    Arguments, Command, ConfirmArguments, FormatArguments, RecoverArguments, RestoreArguments, RollBackArguments,
+};
 use crate::namespace;
 use crate::raft::node_identity::{self, IdentityError};
 use crate::raft::roll_back::Rollback;
@@ -51,6 +55,8 @@ use crate::stalls::{self, MarkedRequests};
 const FAILURE: &str = "failure";
 /// The time that in-flight requests have to complete when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
+/// The time that the server has to respond to `cairn-meta confirm`.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -79,6 +85,7 @@ fn start() -> anyhow::Result<()> {
         (Some(Command::Format(arguments)), _) => format(&arguments),
         (Some(Command::Recover(arguments)), _) => recover(&arguments),
         (Some(Command::Restore(arguments)), _) => restore(&arguments),
+        (Some(Command::Confirm(arguments)), _) => confirm(&arguments).context("cannot end the suspension"),
         (Some(Command::RollBack(arguments)), _) => roll_back(&arguments).context("cannot roll back"),
         (None, Some(arguments)) => {
             let mut config = config::load(&arguments.config)?;
@@ -135,8 +142,9 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<()> {
     let newest = end.newest.map_or_else(|| "at an unknown time".to_owned(), |time| time.to_string());
     let mut text = format!("{name} has the changes up to entry {} of term {}, made {newest}\n", end.index, end.term);
     text += &match arguments.alone {
-        true => "This server is now the only metadata server. Start it. Disable the other metadata servers, or empty \
-             their data directories and add them again with `cairnctl join` or `cairnctl node add`\n"
+        true => "This server is now the only metadata server. Start it and all chunk servers, whose access lists it \
+             needs. Disable the other metadata servers, or empty their data directories and add them again with \
+             `cairnctl join` or `cairnctl node add`. All tokens were removed\n"
             .to_owned(),
         false => format!(
             "Later changes are lost with the other servers, including changes that fsync had acknowledged. If \
@@ -162,31 +170,30 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
         false => Box::new(BufReader::new(File::open(&arguments.backup).with_context(within)?)),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let access_list = match &arguments.access_list {
-        Some(file) => Some(restore::newest_access_list(cluster, file, data)?),
-        None if arguments.no_access_list => None,
-        None => bail!(
-            "a restore without the newest access list would make revoked certificates valid again. Give \
-             --access-list with the file {ACCESS_FILE} from the data directory of a chunk server that ran until the \
-             failure, or --no-access-list if no server has kept one"
-        ),
-    };
-    let restoring = restore::restore(data, file, access_list.as_ref(), cluster, config.name.clone(), address);
+    let restoring = restore::restore(data, file, cluster, config.name.clone(), address);
     let head = runtime.block_on(restoring).with_context(within)?;
-    let mut text = format!(
-        "{} has the metadata of the backup made at {}. Disable the former metadata servers and start this server. \
-         Then add other servers, with empty data directories, using `cairnctl join` or `cairnctl node add`. Changes \
-         made since the backup are lost, and all tokens were removed. Before you start an S3 gateway, remove again \
-         the access keys and the public access that you removed after the backup.\n",
+    let text = format!(
+        "{} has the metadata of the backup made at {}. Disable the former metadata servers, and start this server and \
+         all chunk servers. Access resumes when they have told it which rights were withdrawn after the backup, and \
+         `cairnctl status` shows what is missing. Then add other servers, with empty data directories, using \
+         `cairnctl join` or `cairnctl node add`. Other changes since the backup are lost, and all tokens were \
+         removed.\n",
         config.name, head.made
     );
-    if access_list.is_none() {
-        text += "WARNING: revocations and grants were reset to their state in the backup, and machines that joined \
-             later will be refused. You must revoke again any certificates that were revoked after the backup. \
-             To avoid this, empty the data directory before you start the server, and restore again with \
-             --access-list and the file access-list.json from a chunk server.\n";
-    }
     Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn confirm(arguments: &ConfirmArguments) -> anyhow::Result<()> {
+    let config = config::load(&arguments.config)?;
+    let (data, address) = (config.data()?, config.listen()?);
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let identity = Identity::load_renewed(&config.identity, &data.join(RENEWED))?;
+        let transport = QuicTransport::new(&identity)?;
+        let result = ask(&transport, address, CONFIRM_TIMEOUT, &typed!(AdminRequest::EndSuspension)).await;
+        close_before_exit().await;
+        anyhow::Ok(result?)
+    })?;
+    Ok(std::io::stdout().write_all(b"Access is no longer suspended.\n")?)
 }
 
 fn roll_back(arguments: &RollBackArguments) -> anyhow::Result<()> {

@@ -208,6 +208,8 @@ fn log_entries() -> Tracer {
         cairn_meta::namespace::command::Use,
         TrashPressure,
         cairn_meta::namespace::command::TrashChange,
+        AccessEntry,
+        cairn_meta::namespace::command::SuspensionChange,
         Action,
         Command,
         Content,

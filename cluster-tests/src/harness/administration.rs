@@ -104,10 +104,9 @@ impl DevCluster {
         lost.iter().for_each(|name| fs::remove_dir_all(self.data().join(name)).expect("its disk is lost"));
     }
 
-    /// Restores `meta1` from only a backup and starts it. Returns the output of `cairnctl meta restore`.
+    /// Restores `meta1` from a backup and starts it. Returns the output of `cairnctl meta restore`.
     pub fn restore_metadata(&self, backup: &Path) -> String {
-        let text =
-            run(cairnctl(&["meta", "restore", "--no-access-list", "--config"]).arg(self.config("meta1")).arg(backup));
+        let text = run(cairnctl(&["meta", "restore", "--config"]).arg(self.config("meta1")).arg(backup));
         self.prepare_start("meta1").go();
         text
     }

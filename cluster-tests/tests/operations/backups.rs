@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Seed, Shape, cairnctl, program, said, wait_for, wait_until, write_synced,
+    DevCluster, Seed, Shape, cairnctl, program, run, said, wait_for, wait_until, write_synced,
 };
 use cairn_cluster_tests::oracle::tree;
 
@@ -77,7 +77,7 @@ fn a_backup_passes_through_pipes() {
         said(command.env("CTL", program("cairnctl")).env("DATA", cluster.data()).env("CONFIG", cluster.config("meta1")))
     };
     let backup = r#""$CTL" meta backup --data "$DATA" -"#;
-    let restore = r#""$CTL" meta restore --no-access-list --config "$CONFIG" -"#;
+    let restore = r#""$CTL" meta restore --config "$CONFIG" -"#;
     for (script, cause) in [
         (format!("{backup} >/dev/full"), "No space left"),
         (format!("{backup} | true"), "Broken pipe"),
@@ -113,7 +113,7 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     cluster.assert_refused(&["meta", "backup", utf8(&backup)], "exists");
 
     let refusal = |from: &Path| {
-        let mut restore = cairnctl(&["meta", "restore", "--no-access-list", "--config"]);
+        let mut restore = cairnctl(&["meta", "restore", "--config"]);
         failed(&restore.arg(cluster.config("meta1")).arg(from).output().expect("cairnctl starts"))
     };
     cluster.kill9("meta1");
@@ -132,33 +132,47 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
 }
 
 #[test]
-fn a_restore_needs_the_newest_access_list() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
-    let [backup, older, stale] = ["backup", "older", "stale"].map(|name| cluster.outside().join(name));
-    let newest = cluster.data().join("chunk1/access-list.json");
-    let grant = |name: &str| {
+fn access_waits_for_every_list_or_a_confirmation_and_a_late_list_still_withdraws() {
+    let cluster = DevCluster::with_shape(Shape { chunk: 2, ..Shape::of(1) });
+    let backup = cluster.outside().join("backup");
+    let list_of = |server: &str| fs::read_to_string(cluster.data().join(server).join("access-list.json")).ok();
+    let mark = |name: &str, server: &str| {
         cluster.administer(&["grant", "add", "--unused", name, "--read-only"]);
-        wait_for("the list", FOUND_WITHIN, || fs::read_to_string(&newest).ok().filter(|list| list.contains(name)))
+        wait_for("the list", FOUND_WITHIN, || list_of(server).filter(|list| list.contains(name)))
     };
-    fs::write(&older, grant("first-guest")).expect("write");
-    fs::write(&stale, grant("second-guest")).expect("write");
+    for name in ["kept", "leaked", "unwanted"] {
+        cluster.administer(&["s3", "key", "create", name, "--user", "0"]);
+    }
     cluster.administer(&["meta", "backup", utf8(&backup)]);
-    grant("third-guest");
-    cluster.down();
+    mark("first-guest", "chunk1");
+    cluster.kill9("chunk1");
+    cluster.administer(&["s3", "key", "remove", "leaked"]);
+    mark("second-guest", "chunk2");
+    cluster.kill9("chunk2");
     cluster.lose_metadata();
-    let restore = |options: &[&str]| {
-        said(cairnctl(&["meta", "restore", utf8(&backup), "--config"]).arg(cluster.config("meta1")).args(options))
+    cluster.restore_metadata(&backup);
+    cluster.prepare_start("chunk1").go();
+
+    let names_the_obstacle = || {
+        let (code, text) = said(&mut cluster.command(&["status"]));
+        code != 0 && text.contains("list of chunk2 is missing") && text.contains("cairn-meta confirm")
     };
-    let assert_refused = |options: &[&str], reason: &str| {
-        let (code, text) = restore(options);
-        assert!(code != 0 && text.contains(reason), "{options:?}: {text}");
+    wait_until("the status to name the missing list", FOUND_WITHIN, names_the_obstacle);
+    let is_old = |list: String| list.contains(r#""lineage":0"#);
+    assert!(list_of("chunk1").is_some_and(is_old), "the leader hands out no list yet");
+    cluster.assert_refused(&["meta", "backup", utf8(&cluster.outside().join("second"))], "suspended");
+    cluster.assert_prints(&["grant", "list"], "first-guest");
+    cluster.administer(&["s3", "key", "remove", "unwanted"]);
+
+    run(Command::new(program("cairn-meta")).args(["confirm", "--config"]).arg(cluster.config("meta1")));
+    cluster.administer(&["s3", "key", "create", "added", "--user", "0"]);
+    let keys = || {
+        let listed = cluster.json(&["s3", "key", "list"]);
+        Vec::from_iter(listed.as_array().expect("a list").iter().map(|key| key["name"].clone()))
     };
-    assert_refused(&[], "--no-access-list");
-    assert_refused(&["--access-list", utf8(&stale)], "chunk1/access-list.json instead");
-    let moved = cluster.outside().join("moved");
-    fs::copy(&newest, &moved).and_then(|_| fs::remove_file(&newest)).expect("mv");
-    assert_refused(&["--access-list", utf8(&older)], "older than the backup");
-    assert_eq!(restore(&["--access-list", utf8(&moved)]).0, 0);
-    cluster.up();
-    cluster.assert_prints(&["grant", "list"], "third-guest");
+    assert_eq!(keys(), ["added", "kept", "leaked"]);
+    cluster.prepare_start("chunk2").go();
+    wait_until("the new list", FOUND_WITHIN, || list_of("chunk2").is_some_and(|list| !is_old(list)));
+    assert_eq!(keys(), ["added", "kept"]);
+    cluster.assert_prints(&["grant", "list"], "second-guest");
 }

@@ -14,14 +14,10 @@ fn write_durably(file: &Path) -> Option<()> {
 }
 
 /// Replaces the data of meta1, which is stopped, and starts it.
-fn restore(cluster: &DevCluster, backup: &Path, access_list: Option<&Path>) {
+fn restore(cluster: &DevCluster, backup: &Path) {
     fs::remove_dir_all(cluster.data().join("meta1")).unwrap();
     let mut command = Command::new(program("cairn-meta"));
-    command.arg("restore").arg(backup).arg("--config").arg(cluster.config("meta1"));
-    run(match access_list {
-        Some(list) => command.arg("--access-list").arg(list),
-        None => command.arg("--no-access-list"),
-    });
+    run(command.arg("restore").arg(backup).arg("--config").arg(cluster.config("meta1")));
     cluster.prepare_start("meta1").go();
 }
 
@@ -33,7 +29,7 @@ fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
     cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
     write_durably(&mount.join("lost")).unwrap();
     cluster.kill9_all(&cluster.metadata_servers());
-    restore(&cluster, &backup, None);
+    restore(&cluster, &backup);
     wait_for("the restored cluster", LIMIT, || write_durably(&mount.join("after")));
     let access_list = cluster.data().join("chunk1/access-list.json");
     let until_stored = |lineage: u64| {
@@ -64,9 +60,9 @@ fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
     };
     assert_eq!(wait_for("the restored namespace", LIMIT, names), ["after", "before"]);
 
-    // The same backup is restored once more, and the access list says which lineage the new group must outrank.
+    // The same backup is restored once more, and the chunk server's list says which lineage the new group must outrank.
     cluster.kill9("meta1");
-    restore(&cluster, &backup, Some(&access_list));
+    restore(&cluster, &backup);
     until_stored(2);
     wait_for("the second restore", LIMIT, || write_durably(&mount.join("again")));
     assert_eq!(names().unwrap(), ["again", "before"]);

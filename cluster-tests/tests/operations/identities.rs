@@ -201,26 +201,39 @@ fn a_restored_backup_widens_nothing() {
     machines.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
     succeeded(&machines.try_join(3, &[&token]));
     revoke(&machines, "admin", "m2-admin");
-    let (kept, list) = (machines.path("m1/var/m1-chunk/access-list.json"), machines.path("list"));
+    let kept = machines.path("m1/var/m1-chunk/access-list.json");
     wait_for("the chunk server's list", BOUND, || fs::read_to_string(&kept).ok()?.contains("Revocation").then_some(()));
-    fs::copy(&kept, &list).expect("copy");
 
     let (server, guest) = (machines.config(1, "meta"), machines.config(3, "mount"));
-    let restore = |machines: &mut Machines, more: &[&Path]| {
+    let meta = |command: &str| {
+        let mut meta = Command::new(program("cairn-meta"));
+        meta.args([command, "--config"]).arg(&server);
+        meta
+    };
+    let restore = |machines: &mut Machines| {
         machines.stop(&server);
         fs::remove_dir_all(machines.path("m1/var/m1-meta")).expect("its disk is lost");
-        let mut command = Command::new(program("cairn-meta"));
-        let said = run(command.arg("restore").arg(&backup).arg("--config").arg(&server).args(more));
-        machines.start_first_metadata_server();
-        assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
-        said
+        run(meta("restore").arg(&backup));
     };
-    restore(&mut machines, &[Path::new("--access-list"), &list]);
+    restore(&mut machines);
+    machines.start_first_metadata_server();
+    assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
     renew(&guest).expect("the list has its key");
     assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  /  read-only");
     assert!(renew(&machines.config(2, "admin")).expect_err("it was revoked after the backup").contains("revoked"));
 
-    assert!(restore(&mut machines, &[Path::new("--no-access-list")]).contains("--access-list"));
+    // Without any list, the revoked administrator can neither act nor end the suspension.
+    let (chunk_server, stolen) = (machines.config(1, "chunk"), machines.config(2, "admin"));
+    machines.stop(&chunk_server);
+    restore(&mut machines);
+    machines.start(&format!("cairn-meta --config {}", server.display()));
+    wait_until("the suspension", BOUND, || renew(&stolen).is_err_and(|error| error.contains("suspended")));
+    for message in [AdminRequest::BeginBackup { keep_s: 60 }, AdminRequest::EndSuspension] {
+        let refused: Result<AdminReply, String> = ask(&stolen, Service::Admin, &message);
+        assert!(refused.is_err_and(|error| error.contains("cairn-meta confirm")), "{message:?}");
+    }
+    run(&mut meta("confirm"));
+    assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
     assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
     succeeded(&admit(&machines, &guest));
     assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  no access");

@@ -134,10 +134,10 @@ fn restores_and_joins_again(machine: &InstalledMachine, join: &str) {
     machine.must("cairnctl meta backup /srv/backup");
     machine.must(&format!(
         "systemctl disable --now cairn-meta@a-meta cairn-meta@b-meta; find /srv/data/a-meta -mindepth 1 -delete
-         cd /srv; cp data/a-chunk/access-list.json .; {restore}
+         {restore}
          systemctl start cairn-meta@a-meta"
     ));
-    machine.wait_until("the election of the restored server", "cairnctl feature-level");
+    machine.wait_until("the restored server to serve", "cairnctl token list");
     machine.must("cairnctl token create --for server >/srv/token");
     machine.refuses(join, "move /var/lib/cairn/b-meta elsewhere");
     machine.must(&format!("mv /var/lib/cairn/b-meta /srv/former; {join}"));

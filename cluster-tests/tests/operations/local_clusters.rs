@@ -143,7 +143,7 @@ fn up_completes_the_group_after_a_restore() {
     cluster.administer(&["meta", "backup", utf8(&backup)]);
     cluster.down();
     cluster.lose_metadata();
-    run(cairnctl(&["meta", "restore", "--no-access-list", "--config"]).arg(cluster.config("meta1")).arg(backup));
+    run(cairnctl(&["meta", "restore", "--config"]).arg(cluster.config("meta1")).arg(backup));
     cluster.up();
     cluster.kill9("meta1");
     assert_eq!(fs::read(&file).expect("read"), b"content");

@@ -42,7 +42,8 @@ impl Known {
             entries.extend(reply.page.entries);
             names.extend(reply.other_names);
             if !reply.page.more {
-                names.extend(entries.iter().map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
+                names
+                    .extend(entries.iter().filter_map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
                 return Ok(Self { entries, names });
             }
         }

@@ -59,12 +59,10 @@ pub(crate) enum MetaCommand {
     },
     /// Restore a backup after all metadata servers have been lost.
     ///
-    /// Run this as root on the machine of a new metadata server.
+    /// Run this as root on the machine of a new metadata server. When that server starts, it learns from the chunk
+    /// servers which certificates, grants and S3 rights were withdrawn after the backup, and serves nobody until then.
     #[command(after_help = examples(&[
-        (
-            "Restore a backup, and keep the revocations and grants that are newer",
-            "cairnctl meta restore /backup/cairn --config /etc/cairn/meta1.toml --access-list access-list.json",
-        ),
+        ("Restore a backup", "cairnctl meta restore /backup/cairn --config /etc/cairn/meta1.toml"),
     ]))]
     Restore {
         /// The backup file, or `-` for standard input.
@@ -72,14 +70,6 @@ pub(crate) enum MetaCommand {
         /// The configuration file of the new metadata server. The server's data directory must be empty.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The file `access-list.json` from the data directory of a chunk server that ran until the failure. It has the
-        /// revocations, grants and machines since the backup. Required unless `--no-access-list` is given.
-        #[arg(long, value_name = "FILE")]
-        access_list: Option<PathBuf>,
-        /// Restore without a list, because no server has kept one. Certificates that were revoked after the backup
-        /// become valid again, and narrowed grants become wide again.
-        #[arg(long, conflicts_with = "access_list")]
-        no_access_list: bool,
     },
 }
 
@@ -140,9 +130,7 @@ pub(crate) async fn run(command: &MetaCommand) -> Result<(), ControlError> {
             output::line("the cluster no longer retains data for this backup");
             Ok(())
         }
-        MetaCommand::Restore { file, config, access_list, no_access_list } => {
-            restore(file, config, access_list.as_deref(), *no_access_list)
-        }
+        MetaCommand::Restore { file, config } => restore(file, config),
     }
 }
 
@@ -191,20 +179,14 @@ async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32)
 
 /// Runs `cairn-meta restore`, and then transfers the ownership of the restored data to the user that the server runs
 /// as. The restore itself does not run as that user, because that user may be unable to read the backup.
-fn restore(file: &Path, config: &Path, access_list: Option<&Path>, has_no_list: bool) -> Result<(), ControlError> {
+fn restore(file: &Path, config: &Path) -> Result<(), ControlError> {
     let program = program("cairn-meta")?;
     let data = config::load(config)?.data()?.to_owned();
     let owner = match directories::absolute(config)?.parent().is_some_and(units::are_used_for) {
         true => Path::new(DATA_DIRECTORY),
         false => Some(&*data).filter(|data| data.exists()).or(data.parent()).unwrap_or(&data),
     };
-    let mut command = Command::new(&program);
-    command.arg("restore").arg("--config").arg(config);
-    if let Some(list) = access_list {
-        command.arg("--access-list").arg(list);
-    }
-    command.args(has_no_list.then_some("--no-access-list"));
-    let status = command.arg("--").arg(file).status();
+    let status = Command::new(&program).arg("restore").arg("--config").arg(config).arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
     // Change the owner whenever restored data exists, even if `cairn-meta restore` has just failed. An earlier restore
     // may have written the data and been interrupted before it changed the owner.

@@ -1,4 +1,4 @@
-//! Reads the access list from the state: recorded keys, revocations, grants and registered chunk servers.
+//! Reads the access list from the state: recorded keys, revocations, grants, registered chunk servers and permits.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +9,7 @@ use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::migrate::rules::Rule;
 use super::read::{self, Direction};
 use super::records::{self, RecordedKey};
-use super::{access, cluster};
+use super::{access, cluster, permits};
 use crate::storage::{ReadView, StorageError};
 
 /// Reads the whole access list. The cost grows with the number of machines, so do not call this function for every
@@ -20,13 +20,18 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     let grants = access::grants(view)?.into_iter().map(|(name, grant, _)| AccessEntry::Grant(name, grant));
     let servers = cluster::chunk_server_names(view)?;
     let entries = revocations.chain(keys).chain(grants).chain(servers.into_iter().map(AccessEntry::ChunkServer));
+    let of_catalog = permits::of_catalog(view)?.into_iter().map(|(permit, _)| permit);
+    let rights = permits::of_certificates(view)?.into_iter().chain(of_catalog).map(AccessEntry::Permit);
+    let catalog = Some(permits::catalog_changes(view)?).filter(|changes| *changes > 0).map(AccessEntry::Catalog);
+    let entries = entries.chain(rights).chain(catalog);
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }
 
-/// Returns three counters. Whenever the access list changes, at least one of the counters changes.
-pub fn change_counters(view: &dyn ReadView) -> Result<[u64; 3], StorageError> {
+/// Returns four counters. Whenever the access list changes, at least one of the counters changes.
+pub fn change_counters(view: &dyn ReadView) -> Result<[u64; 4], StorageError> {
     let counter = |counter| read::counter(view, counter, 0);
-    Ok([counter(Counter::Revocations)?, counter(Counter::LastChunkNode)?, counter(Counter::TableEpoch)?])
+    let catalog = permits::catalog_changes(view)?;
+    Ok([counter(Counter::Revocations)?, counter(Counter::LastChunkNode)?, counter(Counter::TableEpoch)?, catalog])
 }
 
 /// The members must admit each other before they can migrate, so the policy is right in every format.

@@ -1,15 +1,16 @@
-//! Keeps revocations and grants through a recovery. A server can receive an access list whose commands its log lacks,
-//! or has lost.
+//! Merges a recovered server's own access list, which its first start would overwrite. A server can receive a list
+//! whose commands its log lacks, or has lost.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_meta_namespace::storage::{ReadView, StorageError, Transaction};
-use cairn_meta_namespace::{access, access_list, restored};
-use cairn_net::identity::{ACCESS_FILE, AccessList, read_access_list};
+use cairn_meta_namespace::command::Command;
+use cairn_meta_namespace::storage::Transaction;
+use cairn_meta_namespace::{access_list, suspension};
+use cairn_net::identity::{ACCESS_FILE, read_access_list};
 use cairn_proto::clock::{HybridClock, SystemClock};
-use cairn_proto::protocol::access_list::AccessEntry;
+use cairn_proto::ids::RequestId;
 use cairn_runtime::telemetry::print_error;
 use futures::TryStreamExt;
 use openraft::RaftLogReader;
@@ -32,14 +33,15 @@ pub(super) async fn adopt(data: &Path, log: &mut RaftLog, last: LogId) -> io::Re
     let list = match read_access_list(node_identity::load(data).map_err(io::Error::other)?.0.cluster, &file) {
         Ok(list) => list,
         Err(error) => {
-            print_error(format!("Warning: {error}. Repeat the newest revocations and changes of grants."));
+            print_error(format!("Warning: {error}. Only the lists of the chunk servers will be used."));
             return Ok(());
         }
     };
     let store = Arc::new(StateStore::open(data, RocksEngine::offline_opener())?);
     let is_newer = || {
-        let changes = access::revocation_count(&*store.engine().view()).map_err(io::Error::other)?;
-        io::Result::Ok(list.version().changes > changes)
+        let own = access_list::list(&*store.engine().view()).map_err(io::Error::other)?;
+        let own = own.with_lineage(list.version().lineage);
+        io::Result::Ok(suspension::position(&list) > suspension::position(&own))
     };
     if is_newer()? {
         apply_log(&store, log).await?;
@@ -55,8 +57,12 @@ pub(super) async fn adopt(data: &Path, log: &mut RaftLog, last: LogId) -> io::Re
     let (engine, applied) = (store.engine(), store.applied()?);
     let view = engine.view();
     let mut tx = Transaction::new(&*view);
-    let missing = missing_entries(&*view, &list).map_err(io::Error::other)?;
-    restored::update_access(&mut tx, applied.time, &missing).map_err(io::Error::other)?;
+    let record = suspension::record(&*view).map_err(io::Error::other)?;
+    let record = record.ok_or_else(|| io::Error::other("the recovery has not suspended access"))?;
+    for action in record.merge(&*view, ("", None), &list).map_err(io::Error::other)? {
+        let command = Command { time: applied.time, request: RequestId::NONE, action };
+        cairn_meta_namespace::apply(&mut tx, &command).map_err(io::Error::other)?;
+    }
     engine.commit(tx.into_changes(), &applied.mark()?).map_err(io::Error::other)?;
     engine.flush().map(drop).map_err(io::Error::other)
 }
@@ -71,30 +77,15 @@ async fn apply_log(store: &Arc<StateStore>, log: &RaftLog) -> io::Result<()> {
     store.engine().flush().map(drop).map_err(io::Error::other)
 }
 
-/// Returns what only the list has. Setting an unchanged grant again would end the sessions of its clients.
-fn missing_entries(view: &dyn ReadView, list: &AccessList) -> Result<AccessList, StorageError> {
-    let (present, mut missing) = (access_list::list(view)?, Vec::new());
-    for entry in list.entries().iter().filter(|entry| !present.entries().contains(entry)) {
-        missing.push(match entry {
-            // The directory was lost with the log, and another one may get its number.
-            AccessEntry::Grant(name, Some(grant)) if !cairn_meta_namespace::exists(view, grant.folder)? => {
-                AccessEntry::Grant(name.clone(), None)
-            }
-            entry => entry.clone(),
-        });
-    }
-    Ok(AccessList::new(list.version().changes, list.policy(), missing))
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_meta_namespace::command::Action;
-    use cairn_net::identity::write_access_list;
+    use cairn_net::identity::{AccessList, write_access_list};
     use cairn_net::transport::fake::FakeTransport;
     use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::Role;
     use cairn_proto::protocol::access::Grant;
-    use cairn_proto::protocol::access_list::RecordPolicy;
+    use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
     use cairn_proto::protocol::revocation::Revocation;
 
     use super::*;
@@ -126,6 +117,7 @@ mod tests {
         let group = MetadataGroup::start(options).await.unwrap();
         group.leadership().wait_for(Option::is_some).await.unwrap();
         let list = access_list::list(&*group.view()).unwrap();
+        assert!(suspension::is_active(&*group.view()).unwrap());
         group.shutdown().await;
         (list, is_purged)
     }
@@ -151,7 +143,7 @@ mod tests {
             ["kept", "narrowed", "moved"].map(|name| list.grant_of(name)),
             [Some(Grant::ALL), Some(narrow), None]
         );
-        // The revocation, two grants and the policy count as changes.
-        assert_eq!(list.version().changes, changes + 4, "the unchanged grant keeps its sessions");
+        // The revocation, two grants and the two commands that carry them count as changes.
+        assert_eq!(list.version().changes, changes + 5, "the unchanged grant keeps its sessions");
     }
 }

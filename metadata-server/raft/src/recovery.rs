@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use cairn_meta_namespace::command::{Action, Command, SuspensionChange};
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::MetadataNodeId;
+use cairn_proto::ids::{MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_runtime::durable_file;
 use cairn_runtime::telemetry::print_error;
@@ -21,7 +22,7 @@ use openraft::vote::RaftLeaderId;
 use super::damage::is_damage;
 use super::log::{ExaminedLog, RaftLog};
 use super::startup::{self, Contents};
-use super::types::{Entry, LeaderId, LogId, Member, Vote};
+use super::types::{CommandBatch, Entry, LeaderId, LogId, Member, Vote};
 use super::{checkpoint, lineage, node_identity, recovered_access};
 
 /// The end of a server's log.
@@ -43,9 +44,10 @@ pub async fn look(data: &Path) -> io::Result<LogEnd> {
 }
 
 /// Makes a stopped server the only member of a new group, which supersedes the old group. At its next start the server
-/// becomes the leader automatically and commits all entries in its log.
+/// becomes the leader automatically and commits all entries in its log. It serves nobody until it has the access lists
+/// of the chunk servers.
 pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
-    let Remains { log, end, last } = examine(data, Some(member.node))?;
+    let Remains { log, end, last, time } = examine(data, Some(member.node))?;
     // The checkpoint belongs to the old group.
     checkpoint::discard(data)?;
     let mut log = match log {
@@ -55,10 +57,14 @@ pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<Lo
     let voted = log.get_log_reader().await.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let term = lineage::first_term_after(lineage::of(voted.max(end.term)));
     log.save_vote(&Vote::new(term, member.node.0)).await?;
-    let next = LogId { leader_id: LeaderId::new(term, member.node.0).to_committed(), index: last.index + 1 };
+    let leader_id = LeaderId::new(term, member.node.0).to_committed();
+    let [first, next] = [1, 2].map(|step| LogId { leader_id, index: last.index + step });
+    let action = Action::ChangeSuspension(SuspensionChange::Begin { lineage: lineage::of(end.term) });
+    let batch =
+        CommandBatch::new(vec![Command { time, request: RequestId::NONE, action }]).map_err(io::Error::other)?;
     // The newest configuration in a log is in force, whether it is committed or not.
-    let entry = Entry::new_membership(next, alone(member)?);
-    log.blocking_append([entry]).await.map_err(io::Error::other)?;
+    let entries = [Entry::new_normal(first, batch), Entry::new_membership(next, alone(member)?)];
+    log.blocking_append(entries).await.map_err(io::Error::other)?;
     recovered_access::adopt(data, &mut log, next).await?;
     startup::clear_outdated(data)?;
     Ok(end)
@@ -78,6 +84,8 @@ struct Remains {
     end: LogEnd,
     /// The last entry of the log, or of the state if the log is damaged.
     last: LogId,
+    /// The time of the last command.
+    time: Timestamp,
 }
 
 fn examine(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
@@ -103,7 +111,8 @@ fn examine(data: &Path, own: Option<MetadataNodeId>) -> io::Result<Remains> {
         }
         (Err(error), None) => return Err(unusable(error)),
     };
-    Ok(Remains { log, end: LogEnd { term: last.leader_id.term, index: last.index, newest }, last })
+    let time = applied.time.max(newest.unwrap_or_default());
+    Ok(Remains { log, end: LogEnd { term: last.leader_id.term, index: last.index, newest }, last, time })
 }
 
 /// Adds the remedy to damage that leaves nothing to continue from.

@@ -4,10 +4,9 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cairn_admin::backup_file::BackupReader;
-use cairn_net::identity::{ACCESS_FILE, AccessList, read_access_list};
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::backups::BackupHead;
@@ -49,19 +48,6 @@ pub enum RestoreError {
         /// The cluster in the server's certificate.
         own: ClusterId,
     },
-    /// The given access list is older than the backup, so using the list would undo restrictions that the backup
-    /// contains.
-    #[error(
-        "the access list is older than the backup; use the list from a server that was running until the cluster \
-         stopped"
-    )]
-    OlderAccessList,
-    /// Another server of this machine has kept a newer access list than the given one.
-    #[error("the access list is not the newest one; use {} instead", .0.display())]
-    NewerAccessList(PathBuf),
-    /// The access list is damaged, or belongs to another cluster.
-    #[error(transparent)]
-    AccessList(#[from] cairn_net::identity::IdentityError),
     /// The state cannot be written or is inconsistent.
     #[error("cannot write the metadata: {0}")]
     State(#[from] StorageError),
@@ -70,26 +56,11 @@ pub enum RestoreError {
     Io(#[from] io::Error),
 }
 
-/// Reads the access list for a restore into `data`. Fails if a data directory beside that one has a newer list.
-pub fn newest_access_list(cluster: ClusterId, file: &Path, data: &Path) -> Result<AccessList, RestoreError> {
-    let given = read_access_list(cluster, file)?;
-    let neighbors = data.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
-    let files = neighbors.map(|neighbor| neighbor.path().join(ACCESS_FILE));
-    let versions = files.filter_map(|file| Some((read_access_list(cluster, &file).ok()?.version(), file)));
-    // The list of a later lineage may stem from a restore that has forgotten revocations.
-    let comparable = versions.filter(|(version, _)| version.lineage == given.version().lineage);
-    match comparable.max_by_key(|(version, _)| version.changes) {
-        Some((version, file)) if version.changes > given.version().changes => Err(RestoreError::NewerAccessList(file)),
-        _ => Ok(given),
-    }
-}
-
 /// Fills the data directory for a server with this name and address, and returns the header of the backup. The server
-/// can then be started. `access_list` is the newest access list that any server has kept.
+/// can then be started, and serves nobody until it has the access lists of the chunk servers.
 pub async fn restore(
     data: &Path,
     backup: impl Read,
-    access_list: Option<&AccessList>,
     cluster: ClusterId,
     name: String,
     address: SocketAddr,
@@ -100,10 +71,9 @@ pub async fn restore(
     }
     prepare_directory(data)?;
     let engine = StateStore::open(data, RocksEngine::offline_opener())?.engine();
-    // The access list shows whether the cluster was restored or recovered since this backup was made.
+    // If the cluster was restored or recovered since this backup, the leader learns that from the chunk servers.
     let of_backup = lineage::of(head.position.0);
-    let latest = access_list.map_or(0, |list| list.version().lineage).max(of_backup);
-    let (term, index) = (lineage::first_term_after(latest), head.position.1 + 1);
+    let (term, index) = (lineage::first_term_after(of_backup), head.position.1 + 1);
     let last = Some(LogId { leader_id: LeaderId::new(term, 0).to_committed(), index });
     let mut applied = Applied { last, membership: StoredMembership::default(), time: head.made };
     while let Some(records) = backup.records().map_err(RestoreError::Backup)? {
@@ -113,17 +83,7 @@ pub async fn restore(
     let view = engine.view();
     migrate::check_state(&*view)?;
     let mut tx = Transaction::new(&*view);
-    if let Some(list) = access_list {
-        let changes = cairn_meta_namespace::access::revocation_count(&*view)?;
-        if list.version().lineage < of_backup || list.version().changes < changes {
-            return Err(RestoreError::OlderAccessList);
-        }
-        cairn_meta_namespace::restored::update_access(&mut tx, head.made, list)?;
-    }
-    let node = cairn_meta_namespace::restored::start_new_group(&mut tx, head.made, latest - of_backup + 1)?;
-    if let Some(list) = access_list.filter(|list| list.version().lineage == of_backup) {
-        cairn_meta_namespace::restored::skip_fewer_inodes(&mut tx, head.made, &*view, list.version().changes)?;
-    }
+    let node = cairn_meta_namespace::restored::start_new_group(&mut tx, head.made, of_backup)?;
     let changes = tx.into_changes();
     let incarnation = Incarnation::random();
     applied.membership = StoredMembership::new(last, alone(MetadataMember { node, incarnation, name, address })?);

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use super::access::cache::Access;
 use super::access::key_changes::KeyChanges;
+use super::access::offers::Offers;
 use super::cluster::backups::Backups;
 use super::cluster::metadata_space::MetadataRoom;
 use super::cluster::second_group::SecondGroup;
@@ -45,6 +46,7 @@ use super::sessions::transitions::Transitions;
 use super::sessions::turn_queues::TurnQueues;
 use super::snapshots::progress::ScheduleProgress;
 use super::workers::status::WorkerStatuses;
+use crate::errors::unavailable;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster::{self, ClusterRecord};
 use crate::raft::MetadataGroup;
@@ -64,6 +66,10 @@ pub(crate) struct Leader {
     pub(crate) access: Access,
     /// Serializes the changes to the access list.
     pub(crate) keys: KeyChanges,
+    /// The access lists that chunk servers have offered after a restore or a recovery.
+    pub(crate) offers: Offers,
+    /// Why access is suspended, if it is. When the suspension ends, a new [`Leader`] replaces this one.
+    pub(crate) suspended: RwLock<Option<String>>,
     /// The software version that each client runs.
     pub(crate) client_releases: ClientReleases,
     /// The chunk servers that clients cannot reach, and the clients' rate limits.
@@ -148,6 +154,8 @@ impl Leader {
         Self {
             access: Access::default(),
             keys: KeyChanges::default(),
+            offers: Offers::default(),
+            suspended: RwLock::new(None),
             client_releases: ClientReleases::default(),
             client_conditions: ClientConditions::default(),
             sessions: SessionActivity::default(),
@@ -251,8 +259,16 @@ impl CurrentLeader {
         Self { leadership: group.leadership(), group, leader: RwLock::new(None) }
     }
 
-    /// Returns the leader's state, or an error that redirects the caller to the leader.
+    /// Returns the leader's state, or an error that redirects the caller to the leader or says that access is
+    /// suspended.
     pub(crate) fn get(&self) -> Result<Arc<Leader>, ServiceError> {
+        let leader = self.get_even_if_suspended()?;
+        let reason = leader.suspended.read().clone();
+        reason.map_or(Ok(leader), |reason| Err(unavailable(reason)))
+    }
+
+    /// Works like [`Self::get`] for the few requests that are served while access is suspended.
+    pub(crate) fn get_even_if_suspended(&self) -> Result<Arc<Leader>, ServiceError> {
         let mut current = self.leader.read().clone();
         // The workers' thread clears the state when the term ends, but a hanging disk may be blocking that thread.
         if let Some((_, outdated)) = current.take_if(|(term, _)| *self.leadership.borrow() != Some(*term)) {

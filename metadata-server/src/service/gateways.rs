@@ -16,6 +16,7 @@ use super::access_report::resolve_directory;
 use super::snapshot_admin::PAGE_PATH_BYTES;
 use super::tokens;
 use crate::errors::{forbidden, invalid};
+use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Appointment, CatalogChange, Outcome};
@@ -190,7 +191,8 @@ async fn propose(
 ) -> Result<Result<(), FsError>, ServiceError> {
     tracing::info!(request = request.0, by = by.name, ?change, "changing the catalog of the gateways");
     match context.group.propose(request, Action::ChangeCatalog(change)).await? {
-        Outcome::Catalog(result) => Ok(result),
+        // The access list tells a restore which keys and settings are still in force.
+        Outcome::Catalog(result) => access_lists::refresh(context, true).await.map(|_| result),
         other => Err(unexpected(&other)),
     }
 }

@@ -121,7 +121,7 @@ pub(super) async fn require_records(
 /// Returns all certificate names that the cluster knows, each with its role.
 pub(super) fn known_names(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
     let mut names = names_in_use(context, list)?;
-    names.extend(list.entries().iter().map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
+    names.extend(list.entries().iter().filter_map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));
     Ok(names)
 }
 

@@ -14,7 +14,7 @@ use cairn_proto::protocol::joining::{Joined, JoiningReply, JoiningRequest, Token
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::config::check_name;
 
-use super::{access_distribution, identities, tokens};
+use super::{access_distribution, identities, suspension, tokens};
 use crate::errors::{forbidden, invalid, unavailable};
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken, unexpected};
@@ -35,9 +35,15 @@ pub(super) async fn handle(
 ) -> Result<JoiningReply, ServiceError> {
     match incoming.message::<JoiningRequest>()? {
         JoiningRequest::AccessList { known, from } => {
+            suspension::check_may_replace(context, peer, known)?;
             access_distribution::page(context, current, peer, (known, from)).await.map(JoiningReply::AccessList)
         }
+        JoiningRequest::OfferAccessList { from, page } => {
+            let leader = current.get_even_if_suspended()?;
+            suspension::receive(context, &leader, (peer, incoming), (from, page)).await.map(JoiningReply::WantedFrom)
+        }
         JoiningRequest::AccessChanges { known, wait_ms } => {
+            suspension::check_may_replace(context, peer, known)?;
             let (leader, wait) = (current.get()?, Duration::from_millis(wait_ms.into()).min(incoming.timeout));
             access_distribution::changes(context, &leader, peer, known, wait).await.map(JoiningReply::AccessChanges)
         }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{holds, snapshot_admin};
 use crate::errors::{forbidden, invalid};
+use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
@@ -98,7 +99,7 @@ pub(super) async fn appoint(
 ) -> Result<(), ServiceError> {
     tracing::warn!(request = request.0, by = by.name, certificate, "making a certificate a manager");
     match context.group.propose(request, Action::AppointManager { certificate }).await? {
-        Outcome::Done => Ok(()),
+        Outcome::Done => access_lists::refresh(context, true).await.map(drop),
         _ => Err(invalid("a manager needs a grant that is not read-only and includes the user root")),
     }
 }

@@ -55,6 +55,7 @@ mod snapshot_reads;
 mod status;
 mod status_page;
 mod status_report;
+mod suspension;
 mod tables;
 mod tokens;
 mod trash;

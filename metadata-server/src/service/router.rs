@@ -88,7 +88,7 @@ impl MetadataService {
 
     /// Returns whether this server is the leader and is handling requests as the leader.
     pub fn is_leading(&self) -> bool {
-        self.leader.get().is_ok()
+        self.leader.get_even_if_suspended().is_ok()
     }
 
     /// Checks that this server takes part in a working group. If the check fails, the error gives the reason.

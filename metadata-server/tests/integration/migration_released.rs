@@ -135,7 +135,7 @@ async fn check_release(commit: &str) {
         for backup in list(directory.path(), |name| name.ends_with(".backup")) {
             let (data, file) = (backup.with_extension("restored"), BufReader::new(File::open(&backup).unwrap()));
             let address = ([127, 0, 0, 1], 1).into();
-            restore::restore(&data, file, None, servers[0].cluster, "restored".into(), address).await.unwrap();
+            restore::restore(&data, file, servers[0].cluster, "restored".into(), address).await.unwrap();
             let restored = [Server::of(data)];
             migrate(&restored).await;
             assert!(Rollback::begin(&restored[0].data, &restored[0].member).await.is_err(), "it has no way back");

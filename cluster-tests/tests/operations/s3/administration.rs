@@ -183,9 +183,12 @@ fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
     s3.key.request(s3.address, "PUT", "/before/a", "a").success();
     let anonymous = || http(s3.address, "GET", "/before/a").expect("the gateway responds").0;
     cluster.administer(&["s3", "bucket", "allow-expiry", "before"]);
-    cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
     cluster.administer(&["s3", "bucket", "allow-anonymous", "before", "--user", "0"]);
     assert_eq!(anonymous(), 200);
+    let removed = cluster.create_s3_key("removed", &["--user", "0"]);
+    cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
+    cluster.administer(&["s3", "bucket", "deny-anonymous", "before"]);
+    cluster.administer(&["s3", "key", "remove", "removed"]);
     let later = cluster.create_s3_key("later", &["--user", "0"]);
     later.request(s3.address, "PUT", "/after", "").success();
 
@@ -194,6 +197,7 @@ fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
     let buckets = wait_for("the gateway", BOUND, || Some(list(&s3.key)).filter(|listed| listed.status == 200)).body;
     assert!(buckets.contains("before") && !buckets.contains("after"), "{buckets}");
     list(&later).assert_error(403, "InvalidAccessKeyId");
+    list(&removed).assert_error(403, "InvalidAccessKeyId");
     assert_eq!(anonymous(), 403);
     assert_eq!(cluster.administer(&["s3", "bucket", "list"]), "before  /before  expiry allowed, no rules\n");
 }

@@ -1,6 +1,6 @@
 //! The copy of the access list that each server keeps in its data directory. The copy lets a restarted server continue
-//! to reject the same certificates. `cairn-meta restore` also uses the copy to update the access records that it
-//! restores from a backup.
+//! to reject the same certificates. The copies also tell a restored or recovered group what was withdrawn in the lost
+//! period.
 
 use std::path::Path;
 

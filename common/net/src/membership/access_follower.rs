@@ -3,6 +3,8 @@
 //!
 //! A metadata server other than the leader returns its access list only if the caller has an older list. A process that
 //! was disconnected may not know the key of a new leader, and can learn that key from such a server.
+//!
+//! A restored or recovered group withholds its list from a chunk server until that server has offered its own.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,9 +18,10 @@ use super::leader_search::LeaderSearch;
 use crate::identity::{AccessList, Gate, Identity, read_access_list, write_access_list};
 use crate::transport::{Transport, TransportError, ask};
 use cairn_proto::ids::ClusterId;
-use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::AccessVersion;
 use cairn_proto::protocol::joining::JoiningRequest;
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::tunables::tunables;
 use cairn_proto::typed;
 
 /// How long the leader holds a request while nothing changes, in milliseconds. The connection sends nothing in the
@@ -49,7 +52,7 @@ pub fn follow_access_list(
         }
     }
     gate.set_awaits_leader(role != Role::Metadata);
-    let mut follower = Follower { gate: gate.clone(), transport, search, leader: None };
+    let mut follower = Follower { gate: gate.clone(), role, transport, search, leader: None };
     let stored = gate.list().version();
     cairn_runtime::task::spawn(async move {
         let following = async move {
@@ -76,6 +79,7 @@ async fn keep_in_file(gate: Arc<Gate>, cluster: ClusterId, file: Option<PathBuf>
 
 struct Follower {
     gate: Arc<Gate>,
+    role: Role,
     transport: Arc<dyn Transport>,
     search: LeaderSearch,
     /// The server that last responded as the leader.
@@ -105,11 +109,29 @@ impl Follower {
                     return self.gate.set_awaits_leader(false);
                 }
                 Ok(false) => {}
+                Err(TransportError::Refused { error: ServiceError::Unavailable { .. }, .. })
+                    if self.role == Role::Chunk =>
+                {
+                    if let Err(error) = self.offer_to(server).await {
+                        round.failed(server, error);
+                    }
+                }
                 Err(error) => round.failed(server, error),
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
         self.search.after_regular_requests().await;
+    }
+
+    /// Sends as much of the list in force as the server asks for.
+    async fn offer_to(&self, server: SocketAddr) -> Result<(), TransportError> {
+        let (list, mut from, mut limit) = (self.gate.list(), 0_u64, 0);
+        loop {
+            let page = list.page(usize::try_from(from).unwrap_or(usize::MAX), limit, false);
+            let message = typed!(JoiningRequest::OfferAccessList { from, page });
+            let Some(next) = ask(&*self.transport, server, TIMEOUT, &message).await? else { return Ok(()) };
+            (from, limit) = (next, tunables().access_entries_per_message);
+        }
     }
 
     /// Waits until the leader's list changes or the poll ends. The result is that of [`Self::fetch_from`].
@@ -144,8 +166,8 @@ impl Follower {
             if page.version.lineage < in_force.lineage {
                 return Ok(false);
             }
-            // Accept a list with a lower version only from the leader. The leader's version can decrease when a backup
-            // is restored, whereas another server with a lower version is merely out of date.
+            // Accept a list with a lower version only from the leader. A restored leader has merged this list
+            // by then, whereas another server with a lower version is merely out of date.
             if page.is_current || page.version.changes > in_force.changes {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));

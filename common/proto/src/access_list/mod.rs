@@ -100,6 +100,7 @@ impl AccessList {
             AccessEntry::ChunkServer(name) => {
                 self.chunk_servers.insert(name.clone());
             }
+            AccessEntry::Permit(_) | AccessEntry::Catalog(_) => {}
         }
     }
 
@@ -162,7 +163,9 @@ impl AccessList {
         let entries = self.entries.iter().filter(|entry| match entry {
             AccessEntry::Revocation(revocation) => is_server(revocation.role),
             AccessEntry::Key(record) => is_server(record.key.role),
-            AccessEntry::Grant(..) | AccessEntry::ChunkServer(_) => false,
+            AccessEntry::Grant(..) | AccessEntry::ChunkServer(_) | AccessEntry::Permit(_) | AccessEntry::Catalog(_) => {
+                false
+            }
         });
         Self::new(self.version.changes, self.policy, entries.cloned().collect()).with_lineage(self.version.lineage)
     }
@@ -268,8 +271,8 @@ mod tests {
     #[test]
     fn mounts_learn_about_servers_only() {
         let of_servers = vec![record(Role::Chunk, 1, true), revocation(Role::Metadata, 1)];
-        let of_users =
-            [record(Role::Mount, 1, false), revocation(Role::Admin, 1), AccessEntry::Grant("a".into(), None)];
+        let (grant, permit) = (AccessEntry::Grant("a".into(), None), AccessEntry::Permit(1));
+        let of_users = [record(Role::Mount, 1, false), revocation(Role::Admin, 1), grant, permit];
         let whole = AccessList::new(7, Required, [&of_servers[..], &of_users].concat());
         assert_eq!(whole.of_servers().entries(), of_servers);
         assert_eq!(whole.of_servers().version().digest, AccessList::new(6, Required, of_servers).version().digest);

@@ -59,16 +59,22 @@ pub enum AccessEntry {
     Grant(String, Option<Grant>),
     /// A chunk server with this name is registered and has not been removed.
     ChunkServer(String),
+    /// The hash of a right that is in force: an S3 access key, a setting of a bucket, or the appointment of a manager
+    /// or a gateway. A restore withdraws the rights whose hashes a later list lacks.
+    Permit(u128),
+    /// The number of changes to the S3 access keys and buckets. A list without this entry says nothing about them.
+    Catalog(u64),
 }
 
 impl AccessEntry {
-    /// Returns the role and the name that the entry is about.
-    pub fn holder(&self) -> (Role, &str) {
+    /// Returns the role and the name that the entry is about, if it is about a certificate.
+    pub fn holder(&self) -> Option<(Role, &str)> {
         match self {
-            Self::Revocation(revocation) => (revocation.role, &revocation.name),
-            Self::Key(record) => (record.key.role, &record.key.name),
-            Self::Grant(name, _) => (Role::Mount, name),
-            Self::ChunkServer(name) => (Role::Chunk, name),
+            Self::Revocation(revocation) => Some((revocation.role, &revocation.name)),
+            Self::Key(record) => Some((record.key.role, &record.key.name)),
+            Self::Grant(name, _) => Some((Role::Mount, name)),
+            Self::ChunkServer(name) => Some((Role::Chunk, name)),
+            Self::Permit(_) | Self::Catalog(_) => None,
         }
     }
 }

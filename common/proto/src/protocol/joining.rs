@@ -54,6 +54,14 @@ pub enum JoiningRequest {
         /// How long the leader waits for the list to change, in milliseconds.
         wait_ms: u32,
     },
+    /// Offers the leader the list that a chunk server has kept, which it needs after a restore or a recovery. The first
+    /// page has no entries.
+    OfferAccessList {
+        /// The index of the page's first entry.
+        from: u64,
+        /// A page of the list.
+        page: AccessPage,
+    },
 }
 
 crate::requests! {
@@ -64,6 +72,7 @@ crate::requests! {
     AccessList -> Option<AccessPage>: { AccessList(page) => page }
     IsForGateways -> bool: { IsForGateways(is_for_gateways) => is_for_gateways }
     AccessChanges -> Option<AccessChanges>: { AccessChanges(changes) => changes }
+    OfferAccessList -> Option<u64>: { WantedFrom(index) => index }
 }
 
 /// The response to a [`JoiningRequest`].
@@ -84,6 +93,8 @@ pub enum JoiningReply {
     IsForGateways(bool),
     /// The changes of the access list. None means that the caller's list is current.
     AccessChanges(Option<AccessChanges>),
+    /// The index of the next entry that the leader wants of an offered list. None means that it needs no more.
+    WantedFrom(Option<u64>),
 }
 
 /// The certificates and addresses that a machine needs to take part in the cluster.

@@ -83,6 +83,8 @@ pub(crate) enum Rule {
     UncheckedClients,
     /// A lock that announces shared memory conflicts with the read locks of other sessions too.
     SharedMemory,
+    /// The appointment of a manager or a gateway gives the access list a new version.
+    ListedAppointments,
 }
 
 impl Rule {
@@ -112,7 +114,7 @@ impl Rule {
             | Self::FormerNames
             | Self::ExactLocks
             | Self::UnscannedClasses => 9,
-            Self::BoundedInodeNumbers | Self::SharedMemory | Self::UncheckedClients => 10,
+            Self::BoundedInodeNumbers | Self::ListedAppointments | Self::SharedMemory | Self::UncheckedClients => 10,
         }
     }
 

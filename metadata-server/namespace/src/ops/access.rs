@@ -84,7 +84,7 @@ pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> R
     match read::plain::<Granted>(state.view(), &key)?.filter(may_manage) {
         Some(granted) if state.follows(Rule::Quotas)? => {
             state.put(key, &Granted { is_manager: true, ..granted });
-            Ok(Outcome::Done)
+            publish_appointment(state).map(|()| Outcome::Done)
         }
         _ => Ok(Outcome::NotApplicable),
     }
@@ -95,5 +95,15 @@ pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> R
 pub(super) fn appoint_gateway(state: &mut State<'_, '_>, certificate: &str) -> Result<bool, StorageError> {
     let key = keys::granted(certificate);
     let granted = read::plain::<Granted>(state.view(), &key)?.filter(|granted| granted.grant.is_some());
-    Ok(granted.map(|granted| state.put(key, &Granted { is_gateway: true, ..granted })).is_some())
+    let Some(granted) = granted else { return Ok(false) };
+    state.put(key, &Granted { is_gateway: true, ..granted });
+    publish_appointment(state).map(|()| true)
+}
+
+/// Gives the access list a new version.
+fn publish_appointment(state: &mut State<'_, '_>) -> Result<(), StorageError> {
+    if state.follows(Rule::ListedAppointments)? {
+        state.next(Counter::Revocations, 0)?;
+    }
+    Ok(())
 }

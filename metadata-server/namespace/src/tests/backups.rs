@@ -7,7 +7,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::{BackupId, InodeId, SessionId};
-use cairn_proto::protocol::metadata::{Mutation, NewNode};
+use cairn_proto::protocol::metadata::NewNode;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -17,7 +17,7 @@ use crate::migrate::rules::Rule;
 use crate::read::{self, Direction};
 use crate::test_kit::builders::{ROOT, block, truncate, unlink, whole_block};
 use crate::test_kit::machine::{Base, Machine};
-use crate::{access, backups, condemned, invariants, restored};
+use crate::{backups, condemned, invariants, restored};
 
 const UNTIL: Timestamp = Timestamp { seconds: 1 << 40, nanos: 0 };
 /// Blocks that files have in common.
@@ -160,27 +160,6 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
     assert!(backups::all(&copy).unwrap().iter().all(|status| status.backup == backup && status.is_complete));
     files.machine.base = copy;
     assert!(files.machine.open_session().0 > files.session.0 + 1000, "the old sessions are somebody's");
-}
-
-#[test]
-fn a_restore_skips_every_inode_number_that_was_allocated_and_few_more_if_it_knows_a_bound() {
-    let bounded = Rule::BoundedInodeNumbers.level();
-    for (level, reservations, is_small) in [(bounded, 0, true), (bounded, 20_000, true), (bounded - 1, 2000, false)] {
-        let mut machine = Machine::at_level(level);
-        let (session, backup) = (machine.open_session(), machine.base.clone());
-        for _ in 0..reservations {
-            machine.mutate(session, Mutation::ReserveInodes { count: 65_536 }).unwrap();
-        }
-        let changes = access::revocation_count(&machine.base).unwrap();
-        assert!(level == bounded || changes == access::revocation_count(&backup).unwrap(), "old logs replay as before");
-        let mut copy = backup.clone();
-        copy.transact(|tx| {
-            restored::start_new_group(tx, UNTIL, 1).unwrap();
-            restored::skip_fewer_inodes(tx, UNTIL, &backup, changes).unwrap();
-        });
-        let [lost, new] = [&machine.base, &copy].map(|state| access::last_inode(state).unwrap().0);
-        assert!(new > lost && (new < 1 << 32) == is_small, "{lost} and {new} at level {level}");
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The records of keys: how they are made, revoked and restored.
+//! The records of keys: how they are made and revoked.
 
 use cairn_proto::access_list::{AccessList, NotAdmitted, ShownCertificate};
 use cairn_proto::clock::Timestamp;
@@ -9,11 +9,10 @@ use cairn_proto::protocol::access_list::{NamedKey, RecordPolicy};
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::revocation::Revocation;
 
+use crate::access_list;
 use crate::command::{Action, Outcome};
-use crate::migrate::FORMAT;
 use crate::migrate::rules::Rule;
 use crate::test_kit::machine::Machine;
-use crate::{access_list, restored, tokens};
 
 const READ_ONLY: Grant = Grant { read_only: true, ..Grant::ALL };
 
@@ -88,41 +87,4 @@ fn joining_uses_the_token_and_replaces_earlier_keys() {
         [Err(NotAdmitted::Revoked), Ok(()), Err(NotAdmitted::Unrecorded)]
     );
     assert_eq!(list(&machine).grant_of("a"), Some(READ_ONLY));
-}
-
-#[test]
-fn a_later_list_brings_a_backup_up_to_date() {
-    let (stolen, late) = (key(Role::Admin, "stolen", 1), key(Role::Mount, "late", 2));
-    let [mut backup, mut later] = [(); 2].map(|()| {
-        let mut machine = Machine::at_level(Rule::KeyRecords.level());
-        record(&mut machine, &stolen, None);
-        token(&mut machine, 1);
-        machine
-    });
-    revoke(&mut later, Role::Admin, "stolen");
-    record(&mut later, &late, Some(TokenId(1)));
-    later.act(Action::Grant { certificate: "narrowed".into(), grant: None });
-
-    backup.base.transact(|tx| {
-        restored::update_access(tx, Timestamp::default(), &list(&later)).unwrap();
-        restored::start_new_group(tx, Timestamp::default(), 1).unwrap();
-    });
-    assert_eq!(list(&backup).entries(), list(&later).entries());
-    assert!(tokens::all(&backup.base).unwrap().is_empty());
-    backup.check();
-}
-
-#[test]
-fn a_backup_without_key_records_gets_those_of_a_later_list_and_its_policy() {
-    for policy in [RecordPolicy::FirstUse, RecordPolicy::Required] {
-        let (mut backup, mut later) = (Machine::at_level(5), Machine::at_level(5));
-        later.raise_to(FORMAT);
-        record(&mut later, &key(Role::Mount, "joined", 1), None);
-        if policy == RecordPolicy::Required {
-            later.act(Action::RequireKeyRecords);
-        }
-        backup.base.transact(|tx| restored::update_access(tx, Timestamp::default(), &list(&later)).unwrap());
-        backup.raise_to(FORMAT);
-        assert_eq!((list(&backup).policy(), list(&backup).entries()), (policy, list(&later).entries()));
-    }
 }

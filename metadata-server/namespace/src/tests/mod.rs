@@ -54,6 +54,7 @@ mod snapshot_costs;
 mod snapshots;
 mod stamps;
 mod strict_quotas;
+mod suspension;
 mod transaction_scan;
 mod transfers;
 mod trash;

@@ -255,6 +255,6 @@ async fn a_recovery_continues_from_the_state_and_keeps_the_damaged_log() {
 
     recovery::recover_alone(data.path(), member(1)).await.unwrap();
     let last = start(data.path()).unwrap().1.get_log_state().await.unwrap().last_log_id.unwrap();
-    assert_eq!((lineage::of(last.leader_id.term), last.index), (1, 70));
+    assert_eq!((lineage::of(last.leader_id.term), last.index), (1, 71));
     assert!(Files::read(data.path()).unwrap().0.values().any(|contents| *contents == damaged.0[&log]));
 }

@@ -22,9 +22,9 @@ pub(crate) async fn refresh(context: &Context, is_leader: bool) -> Result<Lists,
     let (held, lineage) = (&context.access_lists, context.group.lineage());
     let wanted = access_list::change_counters(&*context.group.view()).map_err(broken)?;
     let refresh = Refresh::new(context, is_leader);
-    let is_current = |read: &Option<[u64; 3]>| {
+    let is_current = |read: &Option<[u64; 4]>| {
         let own = held.lists.borrow().whole.version();
-        let has_caught_up = read.is_some_and(|read| (0..3).all(|at| read[at] >= wanted[at]));
+        let has_caught_up = read.is_some_and(|read| (0..4).all(|at| read[at] >= wanted[at]));
         has_caught_up && own.lineage == lineage && refresh.gate.as_ref().is_none_or(|gate| gate.list().version() == own)
     };
     let mut counters = held.counters.subscribe();

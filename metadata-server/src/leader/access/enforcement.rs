@@ -21,7 +21,7 @@ use crate::storage::ReadView;
 pub(crate) struct Enforcement {
     enforced: Changes,
     /// The change counters of the access list when nothing was left to enforce.
-    counters: Option<[u64; 3]>,
+    counters: Option<[u64; 4]>,
 }
 
 impl Worker for Enforcement {

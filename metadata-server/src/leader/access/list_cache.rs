@@ -33,7 +33,7 @@ pub(crate) struct AccessLists {
     /// Tasks wait for this lock, so that they do not occupy a thread each while they wait for `reading`.
     pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
     /// The values that the state's change counters had when `lists` was read.
-    pub(crate) counters: watch::Sender<Option<[u64; 3]>>,
+    pub(crate) counters: watch::Sender<Option<[u64; 4]>>,
     /// The queues of the processes that wait for each form of the list.
     pub(crate) queue_of_whole: UpdateQueue,
     pub(crate) queue_of_servers: UpdateQueue,

@@ -25,7 +25,7 @@ fn restricts(edit: &AccessEdit, old: &AccessList) -> bool {
         AccessEntry::Revocation(_) => true,
         AccessEntry::Key(record) => record.is_revoked,
         AccessEntry::Grant(name, _) => old.has_name(Role::Mount, name),
-        AccessEntry::ChunkServer(_) => false,
+        AccessEntry::ChunkServer(_) | AccessEntry::Permit(_) | AccessEntry::Catalog(_) => false,
     };
     !edit.removed.is_empty() || edit.added.iter().any(|(_, entry)| is_restriction(entry))
 }

@@ -10,4 +10,6 @@ pub(crate) mod key_records;
 pub(crate) mod list_cache;
 pub(crate) mod list_edits;
 pub(crate) mod locations;
+pub(crate) mod offers;
+pub(crate) mod suspension;
 pub(crate) mod update_queue;

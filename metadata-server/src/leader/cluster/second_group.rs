@@ -28,7 +28,7 @@ const FIRST_LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
 const SUPERSEDED: &str = "the chunk servers follow a metadata group that was restored or recovered later than this \
      one, so this group serves no requests. Stop these metadata servers. If you have just restored them, restore again \
-     with --access-list (see \"After a restore or a recovery\" in docs/operations/backup.md)";
+     while the chunk servers run (see \"After a restore or a recovery\" in docs/operations/backup.md)";
 
 /// What the chunk servers' reports reveal about whether their data belongs to this metadata group.
 pub(crate) struct SecondGroup {

@@ -3,21 +3,13 @@
 
 use std::sync::Arc;
 
-use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::name::Name;
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{NodeKind, Query};
-use cairn_proto::typed;
-use cairn_runtime::boxed;
 
 use super::Caller;
 use super::handles::Handles;
-use super::lookups::Lookups;
-use super::router::Router;
 use super::shared::Shared;
-use crate::calls::context::UNKNOWN_ID;
 use crate::cluster::ClientError;
-use crate::handover::Subject;
 use crate::open_files::{FileHandle, is_loss};
 
 /// What a request relies on.
@@ -41,14 +33,14 @@ pub enum Need {
     },
     /// The request is a WRITE by an application. It passes the gate later, because a refused one must drop its pages.
     Write,
-    /// The request changes the attributes of an inode, or adds or removes an entry of a directory.
+    /// The request changes the attributes of an inode, or creates an unnamed file in a directory.
     Change(InodeId),
     /// The request changes the data or the size of a file, possibly through a handle.
     Data(InodeId, Option<u64>),
     /// The request empties a file. Nothing then builds on its lost changes, unless they were made through this handle.
     Emptying(InodeId, Option<u64>),
-    /// The request moves or replaces these entries, which may be directories.
-    Trees(Vec<(InodeId, Name)>),
+    /// The request adds, replaces or removes an entry of this directory. A rename names its destination.
+    Names(InodeId),
 }
 
 /// The user and the need of a request.
@@ -64,8 +56,6 @@ component! {
     /// Decides whether a request may proceed.
     pub struct Gate {
         shared: Arc<Shared>,
-        router: Arc<Router>,
-        lookups: Arc<Lookups>,
         handles: Arc<Handles>,
     }
 }
@@ -77,18 +67,12 @@ impl Gate {
         let used = match access.need {
             Need::Handle(number) => Some(self.handles.handle(number)?.file().inode),
             Need::Change(inode) | Need::Data(inode, _) | Need::Emptying(inode, _) => Some(inode),
-            Need::Nothing | Need::Lock { .. } | Need::Unlock { .. } | Need::Write | Need::Trees(_) => None,
+            Need::Nothing | Need::Lock { .. } | Need::Unlock { .. } | Need::Write | Need::Names(_) => None,
         };
         if let Some(inode) = used {
             self.shared.wait_for_late_pages(inode).await?;
         }
-        self.check(access)?;
-        match &access.need {
-            Need::Trees(entries) if !self.shared.files.losses.barriers.is_empty() => {
-                self.check_trees(access.user, entries).await
-            }
-            _ => Ok(()),
-        }
+        self.check(access)
     }
 
     fn check(&self, access: &Access) -> Result<(), ClientError> {
@@ -101,7 +85,6 @@ impl Gate {
 
     fn decide(&self, &Access { user, ref need }: &Access) -> Result<(), ClientError> {
         let losses = &self.shared.files.losses;
-        let is_barred = |directory: InodeId| losses.barriers.stops(Subject::Directory(directory), user);
         let is_stopped = match *need {
             Need::Nothing | Need::Unlock { .. } | Need::Write => return Ok(()),
             Need::Handle(number) => return self.handles.handle(number).map(drop),
@@ -110,10 +93,9 @@ impl Gate {
                 handle.note_locker(user);
                 return handle.check_own_losses();
             }
-            Need::Change(inode) => is_barred(inode),
-            Need::Trees(ref entries) => entries.iter().any(|(directory, _)| is_barred(*directory)),
+            Need::Names(_) => losses.barriers.stops_names(user),
             Need::Data(inode, None) => losses.concerns(inode, user),
-            Need::Emptying(_, None) => false,
+            Need::Change(_) | Need::Emptying(_, None) => false,
             Need::Data(_, Some(number)) | Need::Emptying(_, Some(number)) => {
                 let handle = self.handles.handle(number)?;
                 if matches!(need, Need::Data(..)) { self.check_intact(&handle) } else { handle.check_own_losses() }?;
@@ -130,38 +112,6 @@ impl Gate {
         handle.check_intact().err().filter(has_lost).map_or(Ok(()), Err)
     }
 
-    /// Fails if an entry is a directory that has lost changes of this user, or an ancestor of one.
-    #[boxed]
-    async fn check_trees(&self, user: Option<u32>, entries: &[(InodeId, Name)]) -> Result<(), ClientError> {
-        let (request, barred) = (RequestId::random(), self.shared.files.losses.barriers.directories(user));
-        let caller =
-            Caller { request, uid: user.unwrap_or(UNKNOWN_ID), gid: UNKNOWN_ID, umask: 0, keeps_suid_sgid: false };
-        for (parent, name) in entries.iter().filter(|_| !barred.is_empty()) {
-            let top = match self.lookups.lookup(caller, *parent, name.clone()).await {
-                Ok(found) if found.kind == NodeKind::Directory => found.inode,
-                Ok(_) | Err(ClientError::Fs(FsError::NotFound)) => continue,
-                Err(error) => return Err(error),
-            };
-            for &inode in &barred {
-                match self.router.ask(request, typed!(Query::LiesWithin { inode, top })).await {
-                    Ok(true) => {
-                        self.shared.files.losses.barriers.note_refusal(user);
-                        return Err(FsError::Io.into());
-                    }
-                    Ok(false) => {}
-                    // Nobody could sync a directory that is gone.
-                    Err(ClientError::Fs(FsError::Stale | FsError::NotFound)) => {
-                        self.shared.files.losses.barriers.remove(|it| it.subject == Subject::Directory(inode));
-                    }
-                    // The directory has left the client's grant.
-                    Err(ClientError::Fs(_)) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Checks a WRITE. A loss of data does not stop the writeback of a mapping, because the application has already made
     /// those changes. The kernel sends it without a user, and through any writable handle.
     pub(super) fn admit_write(
@@ -176,7 +126,8 @@ impl Gate {
         if self.stops_mapping(handle) { Err(FsError::Conflict.into()) } else { Ok(()) }
     }
 
-    /// Returns whether a lost lock of a handle's user, or on its file, prevents the writeback of a mapping.
+    /// Returns whether a lost lock or exclusive name of a handle's user, or a lost lock on its file, prevents the
+    /// writeback of a mapping.
     pub(super) fn stops_mapping(&self, handle: &FileHandle) -> bool {
         let (inode, barriers) = (handle.file().inode, &self.shared.files.losses.barriers);
         barriers.has_lost_lock(handle.user()) || barriers.any_lock(|lost, _| lost.inode == inode)

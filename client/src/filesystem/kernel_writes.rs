@@ -33,7 +33,7 @@ use crate::open_files::{FileHandle, FileState, is_loss};
 const WRITEBACK_ATTEMPTS: u32 = 3;
 const CHANGED_ELSEWHERE: &str = "another client may have changed the bytes that were stored through a memory mapping";
 const LOCK_LOST: &str =
-    "the stores into a memory mapping were refused, because their user or their file had lost an exclusive lock";
+    "the stores into a memory mapping were refused, because their user or file had lost an exclusive lock or name";
 const TOO_LATE: &str = "the cluster did not take the stores into a memory mapping in time";
 
 /// A WRITE, as the kernel describes it.

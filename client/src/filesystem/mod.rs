@@ -195,7 +195,7 @@ impl Filesystem {
         let shared_memory = SharedMemory::new(&shared, &router, &reader);
         let locks = Locks::new(&shared, &delegations, &router, &registrations, &carried_flush, &shared_memory);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
-        let gate = Gate::new(&shared, &router, &lookups, &handles);
+        let gate = Gate::new(&shared, &handles);
         let stops = Stops::new(&shared, &handles);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback, &locks);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);

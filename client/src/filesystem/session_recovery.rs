@@ -274,7 +274,7 @@ impl Filesystem {
             tracing::error!(%inode, "the previous client died before it had stored the last changes to a file");
         }
         if !missing.is_empty() {
-            self.shared.files.losses.barriers.raise([Barrier { subject: Subject::Mount, user: None }]);
+            missing.iter().for_each(|inode| self.shared.files.losses.stop_names(*inode, &[None]));
             self.shared.files.record_loss(missing, &error);
         }
         files

@@ -53,7 +53,7 @@ component! {
         shared: Arc<Shared>,
         handles: Arc<Handles>,
     } with {
-        /// The files and directories whose losses stop nobody, because no path leads to them.
+        /// The files whose losses are not listed, because no path leads to them.
         unreachable: Mutex<BTreeSet<(StopKind, InodeId)>> = Mutex::default(),
     }
 }
@@ -79,9 +79,10 @@ impl Stops {
         let barriers = losses.barriers.all().into_iter().filter_map(|barrier| match barrier.subject {
             Subject::Lock(lock) => Some(Found { pid: lock.pid, ..stop(StopKind::Lock, barrier.user, lock.inode) }),
             Subject::File(inode) => Some(stop(StopKind::File, barrier.user, inode)),
-            Subject::Directory(inode) => Some(stop(StopKind::Directory, barrier.user, inode)),
+            Subject::ExclusiveName(inode) => Some(stop(StopKind::Directory, barrier.user, inode)),
+            Subject::Names(_) => Some(stop(StopKind::Mount, barrier.user, InodeId::ROOT)),
             // These make one fsync fail, and no change.
-            Subject::Mount | Subject::DirectoryHandle(_) => None,
+            Subject::Mount | Subject::Directory(_) | Subject::DirectoryHandle(_) => None,
         });
         let mut found = BTreeSet::from_iter(barriers);
         let has_no_user = |inode| inode != WHOLE_MOUNT && losses.barriers.users_of(Subject::File(inode)).is_empty();
@@ -100,7 +101,9 @@ impl Stops {
 
     /// Describes the first stops, and counts all.
     async fn describe(&self, found: BTreeSet<Found>, viewer: Option<u32>, limit: usize) -> (Vec<Stop>, u64) {
-        let (found, mut kept) = (Vec::from_iter(found), Vec::new());
+        let (mut found, mut kept) = (Vec::from_iter(found), Vec::new());
+        // The stops that cover the mount come first, so that many lost files cannot hide them.
+        found.sort_by_key(|it| matches!(it.kind, StopKind::Descriptor | StopKind::File));
         let (mut count, mut is_asking) = (found.len() as u64, true);
         for page in found.chunks(MAX_FATES) {
             if kept.len() >= limit {
@@ -111,11 +114,8 @@ impl Stops {
             is_asking = known.is_some();
             for it in page {
                 let fate = known.as_ref().and_then(|known| known.get(&it.inode));
-                let is_reachable = fate.is_none_or(|fate| match it.kind {
-                    StopKind::Lock | StopKind::Descriptor => true,
-                    StopKind::File => fate.kind == Some(NodeKind::File),
-                    StopKind::Directory => fate.kind.is_some(),
-                });
+                let is_reachable =
+                    it.kind != StopKind::File || fate.is_none_or(|fate| fate.kind == Some(NodeKind::File));
                 if is_reachable {
                     kept.push((*it, fate.and_then(|fate| fate.path.clone())));
                 } else {
@@ -232,6 +232,7 @@ pub(super) fn described(found: Found, path: Option<Vec<u8>>, openers: &[Opener],
     }
     open.sort_by_key(|it| (it.pid != pid, it.pid));
     let path = path.filter(|_| is_own || !open.is_empty()).or_else(|| open.iter().find_map(|it| it.path.clone()));
+    let path = if kind == StopKind::Mount { Some(Vec::new()) } else { path };
     let mut processes = Vec::from_iter(open.iter().take(MAX_STOP_PROCESSES).map(|it| (it.pid, it.command.clone())));
     if processes.is_empty() && is_own && pid != 0 {
         processes.push((pid, String::new()));

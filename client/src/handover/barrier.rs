@@ -24,10 +24,16 @@ pub(crate) enum Subject {
     Mount,
     /// A file has lost changes.
     File(InodeId),
-    /// A directory has lost changes of its entries.
+    /// A directory has lost changes of its entries. Its next fsync reports that.
     Directory(InodeId),
     /// The handle of such a directory, which was open at the loss.
     DirectoryHandle(u64),
+    /// A loss in this file or directory stops all namespace changes, until an fsync of any directory or of the file has
+    /// reported it.
+    Names(InodeId),
+    /// A name that was assigned exclusively in this directory is lost. It may have been a lock, so all changes are
+    /// stopped until an fsync of this directory or of the mount's root has reported that.
+    ExclusiveName(InodeId),
     /// An exclusive lock was lost, and its owner still relies on it.
     Lock(LostLock),
 }
@@ -61,6 +67,8 @@ impl Barrier {
             Subject::File(inode) => (2, [inode.0, 0, 0]),
             Subject::Directory(inode) => (3, [inode.0, 0, 0]),
             Subject::DirectoryHandle(number) => (4, [number, 0, 0]),
+            Subject::Names(inode) => (16, [inode.0, 0, 0]),
+            Subject::ExclusiveName(inode) => (17, [inode.0, 0, 0]),
             Subject::Lock(LostLock { inode, owner, handle, .. }) => (
                 5 + LOCK_KINDS.iter().take_while(|kind| **kind != owner.kind).count() as u64,
                 [inode.0, owner.id, handle],
@@ -78,6 +86,8 @@ impl Barrier {
             2 => Subject::File(InodeId(first)),
             3 => Subject::Directory(InodeId(first)),
             4 => Subject::DirectoryHandle(first),
+            16 => Subject::Names(InodeId(first)),
+            17 => Subject::ExclusiveName(InodeId(first)),
             kind => {
                 let owner = LockOwner { kind: *LOCK_KINDS.get(kind.checked_sub(5)? as usize)?, id: second };
                 Subject::Lock(LostLock { inode: InodeId(first), owner, handle, range: LockRange::WHOLE, pid: 0 })

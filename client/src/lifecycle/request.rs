@@ -76,9 +76,10 @@ fn subjects(inode: InodeId, need: &Need) -> ([Option<Subject>; 2], bool) {
         // A lock that is granted too late is released again before its owner's next request.
         Need::Lock { owner, .. } => ([Some(Subject::LockOwner(inode, owner)), None], false),
         Need::Unlock { owner } => ([Some(Subject::LockOwner(inode, owner)), None], true),
-        // The source of a link or a copy is the request's inode.
-        Need::Change(changed) | Need::Data(changed, _) | Need::Emptying(changed, _) => ([of(inode), of(changed)], true),
-        Need::Trees(ref entries) => ([entries.first(), entries.last()].map(|entry| of(entry?.0)), true),
+        // The source of a link or a copy is the request's inode, and so is the old directory of a rename.
+        Need::Change(changed) | Need::Names(changed) | Need::Data(changed, _) | Need::Emptying(changed, _) => {
+            ([of(inode), of(changed)], true)
+        }
     }
 }
 

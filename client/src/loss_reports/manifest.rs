@@ -30,9 +30,11 @@ It has data only in the listed ranges, whose ends are exclusive. The rest of it 
 Writing a range back overwrites what others have written there since. Apply it to a copy of the file, and compare.
 A memory mapping is saved as whole pages. They also contain bytes that the application did not change, which may be old.
 Data that was appended must be appended again, because its offset may now belong to another client's data.
-`sync FILE` acknowledges a loss, after which the file can be renamed, and written through new descriptors.
+After a loss, you cannot create, link, rename or remove anything on the mount. `sync DIRECTORY` ends that.
+`sync FILE` acknowledges a file's loss, after which the file can be renamed, and written through new descriptors.
 A program that has the file open must open it again or call fsync. After a lost exclusive lock, end its program.
-`sync DIRECTORY` allows changes again in the directory that contains a lost name. No command brings a loss back.
+A lost name may have been a lock. All your changes then fail until you run `sync` on its directory or the mount point.
+Each `sync` fails once. No command brings a loss back.
 `cairn-mount --list-stops MOUNT_POINT` shows what still stops you.
 ";
 

@@ -163,8 +163,9 @@ async fn finish_saving(recovery: Arc<Recovery>, mut running: Option<BoxFuture<'s
 }
 
 fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
-    const REMEDY: &str = "`sync FILE` acknowledges the loss, after which the file can be renamed, and written \
-                          through new descriptors. A program that has it open must open it again or call fsync";
+    const REMEDY: &str = "its user can change no name on this mount until `sync DIRECTORY` or `sync FILE` has failed \
+                          once. After `sync FILE`, the file can be renamed, and written through new descriptors. A \
+                          program that has it open must open it again or call fsync";
     let (path, reason) = (manifest::path(&item.place, known), Printable(reason));
     let inode = item.inode.map(|inode| inode.0);
     match item.kind {
@@ -180,8 +181,9 @@ fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
         ),
         LossKind::Operation => tracing::error!(
             %path, inode, operation = %manifest::operation(item, known), %reason, %recovery,
-            "a namespace operation could not be stored and is lost; its user can change the directory again after \
-             `sync DIRECTORY`, and all users can after `cairn-mount --clear-losses MOUNT_POINT`"
+            "a namespace operation could not be stored and is lost; its user can make changes again after \
+             `sync DIRECTORY` on its directory or the mount point, and all users can after \
+             `cairn-mount --clear-losses MOUNT_POINT`"
         ),
         LossKind::Locks => tracing::error!(
             %path, inode, %reason, %recovery,

@@ -21,10 +21,46 @@ const FIRST_LOCK: Barrier = Barrier {
     user: None,
 };
 
+/// A kind of subject, such as [`Subject::Names`].
+type Kind = fn(InodeId) -> Subject;
+
+/// The barriers in two orders, so that the check of a request does not visit those of other users.
+#[derive(Debug, Default)]
+struct Table {
+    by_subject: BTreeSet<Barrier>,
+    by_user: BTreeSet<(Option<u32>, Subject)>,
+}
+
+impl Table {
+    fn insert(&mut self, barrier: Barrier) -> bool {
+        self.by_user.insert((barrier.user, barrier.subject));
+        self.by_subject.insert(barrier)
+    }
+
+    fn remove(&mut self, barrier: Barrier) -> bool {
+        self.by_user.remove(&(barrier.user, barrier.subject));
+        self.by_subject.remove(&barrier)
+    }
+
+    /// Returns the subjects of one kind whose barriers name exactly this user.
+    fn subjects(&self, kind: Kind, user: Option<u32>) -> impl Iterator<Item = Subject> {
+        self.by_user.range((user, kind(InodeId(0)))..=(user, kind(InodeId(u64::MAX)))).map(|(_, subject)| *subject)
+    }
+
+    /// Returns whether a barrier of one kind applies to a user. An unknown user may be anybody.
+    fn has(&self, kind: Kind, user: Option<u32>) -> bool {
+        if user.is_some() {
+            return [None, user].into_iter().any(|user| self.subjects(kind, user).next().is_some());
+        }
+        let first = self.by_subject.range(Barrier { subject: kind(InodeId(0)), user: None }..).next();
+        first.is_some_and(|first| first.subject <= kind(InodeId(u64::MAX)))
+    }
+}
+
 /// The losses that users have not acknowledged.
 #[derive(Debug)]
 pub(crate) struct Barriers {
-    all: RwLock<BTreeSet<Barrier>>,
+    all: RwLock<Table>,
     /// The barriers that an fsync has removed, and that are still in the journal.
     taken: Mutex<Vec<Barrier>>,
     /// The users whose refusals have been logged since the last loss. Its receivers learn of each loss.
@@ -81,50 +117,51 @@ impl Barriers {
         if is_first {
             tracing::warn!(
                 user,
-                "refusing a change, because an earlier change or a lock of this user is lost; `cairn-mount --list-stops \
-                 MOUNT_POINT` shows the path, the process and the remedy. Further refusals are not logged"
+                "refusing a change, because an earlier change or a lock of this user is lost; after lost changes, the \
+                 user continues with `sync DIRECTORY` on the mount point, which fails once. `cairn-mount --list-stops \
+                 MOUNT_POINT` shows each stop with its path, process and remedy. Further refusals are not logged"
             );
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.read().is_empty()
+        self.all.read().by_subject.is_empty()
     }
 
     pub(crate) fn all(&self) -> Vec<Barrier> {
-        self.all.read().iter().copied().collect()
+        self.all.read().by_subject.iter().copied().collect()
     }
 
     /// Returns the users who have a barrier on this subject.
     pub(crate) fn users_of(&self, subject: Subject) -> Vec<Option<u32>> {
         let (first, last) = (Barrier { subject, user: None }, Barrier { subject, user: Some(u32::MAX) });
-        self.all.read().range(first..=last).map(|barrier| barrier.user).collect()
+        self.all.read().by_subject.range(first..=last).map(|barrier| barrier.user).collect()
     }
 
     /// Returns whether a barrier on this subject applies to a user.
     pub(crate) fn stops(&self, subject: Subject, user: Option<u32>) -> bool {
         let all = self.all.read();
-        [None, user].into_iter().any(|user| all.contains(&Barrier { subject, user }))
+        [None, user].into_iter().any(|user| all.by_subject.contains(&Barrier { subject, user }))
     }
 
-    /// Returns the directories whose barriers apply to a user.
-    pub(crate) fn directories(&self, user: Option<u32>) -> Vec<InodeId> {
-        let of_user = |barrier: &Barrier| match barrier.subject {
-            Subject::Directory(inode) if [None, user].contains(&barrier.user) => Some(inode),
-            _ => None,
-        };
-        self.all.read().iter().filter_map(of_user).collect()
+    /// Returns whether a user must not change any name, because the name could present lost changes as complete.
+    pub(crate) fn stops_names(&self, user: Option<u32>) -> bool {
+        self.all.read().has(Subject::Names, user)
     }
 
     /// Returns whether any lost lock, with its user, satisfies `matches`.
     pub(crate) fn any_lock(&self, matches: impl Fn(&LostLock, Option<u32>) -> bool) -> bool {
         let all = self.all.read();
-        all.range(FIRST_LOCK..).any(|it| matches!(&it.subject, Subject::Lock(lock) if matches(lock, it.user)))
+        all.by_subject
+            .range(FIRST_LOCK..)
+            .any(|it| matches!(&it.subject, Subject::Lock(lock) if matches(lock, it.user)))
     }
 
-    /// Returns whether a user has lost a lock. An unknown user may be the holder of any lock.
+    /// Returns whether a user has lost a lock, or a name that may have served as one. An unknown user may be the holder
+    /// of any lock.
     pub(crate) fn has_lost_lock(&self, user: Option<u32>) -> bool {
-        self.any_lock(|_, holder| holder.zip(user).is_none_or(|(holder, user)| holder == user))
+        let has_lost_name = self.all.read().has(Subject::ExclusiveName, user);
+        has_lost_name || self.any_lock(|_, holder| holder.zip(user).is_none_or(|(holder, user)| holder == user))
     }
 
     /// Removes the barriers on a subject that apply to a user, and returns whether there were any. The journal keeps them
@@ -135,9 +172,18 @@ impl Barriers {
         }
         let mut all = self.all.write();
         let taken =
-            Vec::from_iter([None, user].map(|user| Barrier { subject, user }).into_iter().filter(|it| all.remove(it)));
+            Vec::from_iter([None, user].map(|user| Barrier { subject, user }).into_iter().filter(|it| all.remove(*it)));
         self.taken.lock().extend(&taken);
         !taken.is_empty()
+    }
+
+    /// Works like [`Self::take`] for all subjects of one kind.
+    pub(super) fn take_all(&self, kind: Kind, user: Option<u32>) -> bool {
+        let subjects = {
+            let all = self.all.read();
+            Vec::from_iter(all.subjects(kind, None).chain(all.subjects(kind, user)))
+        };
+        subjects.into_iter().filter(|subject| self.take(*subject, user)).count() > 0
     }
 
     /// Removes the barriers that were taken and satisfy `matches` from the journal, unless they were raised again.
@@ -146,7 +192,7 @@ impl Barriers {
         let mut taken = self.taken.lock();
         let reported = taken.extract_if(.., |barrier| matches(barrier.subject));
         reported
-            .filter(|barrier| !all.contains(barrier))
+            .filter(|barrier| !all.by_subject.contains(barrier))
             .for_each(|barrier| self.journal.remove(Key::barrier(barrier)));
     }
 
@@ -156,12 +202,11 @@ impl Barriers {
             return;
         }
         let mut all = self.all.write();
-        let mut removed =
-            BTreeSet::from_iter(all.iter().filter(|barrier| matches(barrier)).map(|it| Key::barrier(*it)));
+        let ended = Vec::from_iter(all.by_subject.iter().filter(|barrier| matches(barrier)).copied());
+        let mut removed = BTreeSet::from_iter(ended.into_iter().filter(|it| all.remove(*it)).map(Key::barrier));
         if !removed.is_empty() {
-            all.retain(|barrier| !matches(barrier));
             // The ranges of one lock share an entry.
-            all.range(FIRST_LOCK..).for_each(|barrier| _ = removed.remove(&Key::barrier(*barrier)));
+            all.by_subject.range(FIRST_LOCK..).for_each(|barrier| _ = removed.remove(&Key::barrier(*barrier)));
             removed.into_iter().for_each(|key| self.journal.remove(key));
         }
     }

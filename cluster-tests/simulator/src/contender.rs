@@ -52,7 +52,9 @@ impl Contender {
             }
             let token = self.workload.contest.last_token.fetch_add(1, Ordering::Relaxed) + 1;
             let Some(&directory) = round.directory.get() else {
-                drop(self.prepare(&round, token).await);
+                if self.prepare(&round, token).await.is_err() {
+                    self.acknowledge_losses().await;
+                }
                 continue;
             };
             let attempt = match (self.dice.random_bool(round.list_share), self.dice.random_bool(0.5)) {
@@ -66,6 +68,7 @@ impl Contender {
                     self.workload.reached("loss that a program saw");
                 }
                 drop(self.user.sync_directory(directory).await);
+                self.acknowledge_losses().await;
             }
         }
         let rounds = self.workload.contest.rounds.lock().clone();
@@ -75,6 +78,11 @@ impl Contender {
             }
         }
         self.workload.inspected();
+    }
+
+    /// Ends the stops of an attempt that has failed, whichever directories have lost names.
+    async fn acknowledge_losses(&self) {
+        drop(self.user.sync_directory(InodeId(ROOT)).await);
     }
 
     fn now(&self) -> u64 {

@@ -94,27 +94,27 @@ impl User {
     pub(crate) async fn create(&self, parent: InodeId, entry: &str) -> Answer<Descriptor> {
         let _lock = self.locks.exclusive([parent]).await;
         let options = OpenOptions { write: true, exclusive: true, ..OpenOptions::default() };
-        let fs = self.enter(Need::Change(parent)).await?;
+        let fs = self.enter(Need::Names(parent)).await?;
         let (made, handle) = fs.handles.create(self.caller(), parent, name(entry), 0o666, options).await?;
         Ok(Descriptor { serving: self.serving.clone(), inode: made.inode, handle })
     }
 
     pub(crate) async fn make_directory(&self, parent: InodeId, entry: &str) -> Answer<InodeId> {
         let _lock = self.locks.exclusive([parent]).await;
-        let fs = self.enter(Need::Change(parent)).await?;
+        let fs = self.enter(Need::Names(parent)).await?;
         Ok(fs.names.make_node(self.caller(), parent, name(entry), NewNode::Directory, 0o777).await?.inode)
     }
 
     pub(crate) async fn remove_directory(&self, parent: InodeId, entry: &str) -> Answer<()> {
         let _lock = self.locks.exclusive([parent]).await;
-        let fs = self.enter(Need::Change(parent)).await?;
+        let fs = self.enter(Need::Names(parent)).await?;
         on_behalf_of(self.uid, fs.names.remove_directory(self.caller(), parent, name(entry))).await
     }
 
     pub(crate) async fn rename(&self, parent: InodeId, from: &str, to: &str) -> Answer<()> {
         let _lock = self.locks.exclusive([parent]).await;
         let (from, to) = ((parent, name(from)), (parent, name(to)));
-        let fs = self.enter(Need::Trees(vec![from.clone(), to.clone()])).await?;
+        let fs = self.enter(Need::Names(parent)).await?;
         on_behalf_of(self.uid, fs.names.rename(self.caller(), from, to, RenameMode::Replace)).await
     }
 

@@ -277,10 +277,12 @@ fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
     drop((stopped, frozen));
 
     wait_until("the data in the recovery directory", BOUND, || any_file_contains(&recovery, "bufferedbuffered"));
-    fs::write(mount.point().join("later"), "later").expect("the client continues");
+    let refusal = fs::write(mount.point().join("later"), "later").expect_err("no name follows lost data");
+    assert_eq!(refusal.raw_os_error(), Some(libc::EIO));
     let root = File::open(mount.point()).expect("open");
     assert_eq!(root.sync_all().expect_err("the loss is reported").raw_os_error(), Some(libc::EIO));
     root.sync_all().expect("a loss is reported once");
+    fs::write(mount.point().join("later"), "later").expect("the client continues");
     assert_eq!(names(&all.join("new")), ["later"]);
     assert_eq!(fs::read(all.join("old/file")).expect("read"), b"stored");
 }

@@ -116,13 +116,6 @@ fn in_snapshot(ino: INodeNo) -> bool {
     is_tagged(InodeId(ino.0))
 }
 
-/// Returns the need of a request that moves or replaces these entries. The handler rejects an invalid name.
-fn trees(entries: [(INodeNo, &OsStr); 2]) -> Need {
-    Need::Trees(
-        entries.into_iter().filter_map(|(parent, name)| Some((inode(parent), convert::name(name).ok()?))).collect(),
-    )
-}
-
 /// Returns the need of SETATTR. The kernel passes a handle only for `ftruncate`.
 fn attributes(ino: INodeNo, size: Option<u64>, fh: Option<FileHandle>) -> Need {
     match size {
@@ -189,7 +182,7 @@ impl fuser::Filesystem for Guarded {
         mknod(
             parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode, umask: Mode, rdev: u32, owner: Owner,
             _labels: &[SecurityContext<'_>], reply: ReplyEntry
-        ) needs Need::Change(inode(parent)),
+        ) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = checked!(new_node(kind, rdev), reply);
@@ -198,17 +191,17 @@ impl fuser::Filesystem for Guarded {
         mkdir(
             parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, owner: Owner, _labels: &[SecurityContext<'_>],
             reply: ReplyEntry
-        ) needs Need::Change(inode(parent)),
+        ) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make(adapter.creating(call, owner, umask), (parent, name), NewNode::Directory, mode, reply);
-        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
+        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
-        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Change(inode(parent)),
+        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS);
         symlink(
             parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, _labels: &[SecurityContext<'_>],
             reply: ReplyEntry
-        ) needs Need::Change(inode(parent)),
+        ) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else {
                 let node = NewNode::Symlink(bytes(target.as_os_str()));
@@ -218,11 +211,11 @@ impl fuser::Filesystem for Guarded {
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty
-        ) needs trees([(parent, name), (newparent, newname)]),
+        ) needs Need::Names(inode(newparent)),
             if in_snapshot(parent) || in_snapshot(newparent)
             => reply.error(if in_snapshot(parent) == in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV }),
             else adapter.rename(call, [(parent, name), (newparent, newname)], flags, owner, reply);
-        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) needs Need::Change(inode(newparent)),
+        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) needs Need::Names(inode(newparent)),
             if in_snapshot(ino) || in_snapshot(newparent)
             => reply.error(if in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen) needs Need::Nothing,
@@ -300,7 +293,7 @@ impl fuser::Filesystem for Guarded {
         create(
             parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, flags: OpenFlags, _kill_suid_gid: bool,
             owner: Owner, _labels: &[SecurityContext<'_>], reply: ReplyCreate
-        ) needs Need::Change(inode(parent)),
+        ) needs Need::Names(inode(parent)),
             if in_snapshot(parent) => reply.error(Errno::EROFS),
             else adapter.make_file(adapter.creating(call, owner, umask), (parent, name), mode, flags, reply);
         getlk(

@@ -227,7 +227,7 @@ async fn a_stop_is_listed_for_its_user_and_in_the_status_until_it_ends() {
     assert!(scene.client.has_recovered(b"had lost an exclusive lock"));
     core.handles.release(held.handle);
     sleep(SECOND).await;
-    assert_eq!(reported().await, [StopKind::Descriptor, StopKind::File]);
+    assert_eq!(reported().await, [StopKind::Mount, StopKind::Descriptor, StopKind::File]);
     sync(&core, mapped).await.expect_err("the page is lost");
     sleep(SECOND).await;
     assert_eq!((reported().await, listed(0).await), (Vec::new(), Vec::new()));

@@ -77,7 +77,10 @@ fn conflicting_writes(timeouts: &'static str, pause: Duration) {
     assert_eq!(errno(fs::rename(&closed, &renamed)), Some(libc::EIO), "rename");
     assert_eq!(errno(fs::hard_link(&closed, &renamed)), Some(libc::EIO), "link");
     assert_eq!(errno(open(&closed).write_at(b"x", 0)), Some(libc::EIO), "write");
+    assert_eq!(errno(fs::write(here.join("DONE"), "")), Some(libc::EIO), "a marker");
+    assert_eq!(errno(fs::remove_file(here.join("unrelated"))), Some(libc::EIO), "a removal");
     assert_sync_fails_once(&closed);
+    fs::write(here.join("DONE"), "").expect("each file has reported its loss");
     assert_sync_fails_once(&here);
     fs::rename(&closed, &renamed).expect("rename after the report");
 

@@ -1,11 +1,12 @@
-//! An ordinary user whom a lost lock stops can find the program, and so can the administrator.
+//! An ordinary user whom a lost lock or name stops can find the cause, and so can the administrator.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, open, program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, program, wait_until};
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 
@@ -58,4 +59,27 @@ fn a_stopped_user_finds_the_program_and_the_removed_lock_file() {
     holder.wait().expect("the holder ends");
     wait_until("the status shows no stop", BOUND, || cluster.json(&["status"])["stopped"] == json!([]));
     assert!(shell(USER, "echo text >notes").status().expect("sh").success());
+}
+
+#[test]
+fn the_loser_of_a_mkdir_changes_nothing_until_it_has_synced_the_directory() {
+    let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts(SHORT_SESSIONS));
+    let (here, there) = (cluster.mount(1), cluster.add_mount());
+    // The client changes a directory that it has created without asking the leader.
+    ["locks", "data"].iter().for_each(|name| fs::create_dir(here.join(name)).expect("mkdir"));
+    let mut data = open(&here.join("data/file"));
+    sync(&here).expect("fsync");
+    fs::create_dir(here.join("locks/job")).expect("mkdir");
+    let frozen = cluster.freeze("mount1");
+    fs::create_dir(there.join("locks/job")).and_then(|()| sync(&there)).expect("the first client expires");
+    drop(frozen);
+
+    assert_eq!(errno(sync(&here.join("data"))), Some(libc::EIO), "any directory reports the loss");
+    assert_eq!(errno(data.write_all(b"late")), Some(libc::EIO), "write");
+    assert_eq!(errno(fs::remove_dir(here.join("locks/job"))), Some(libc::EIO), "the winner's lock");
+    let listing = Command::new(program("cairn-mount")).arg("--list-stops").arg(&here).output().expect("it starts");
+    let listing = String::from_utf8(listing.stdout).expect("UTF-8");
+    assert!(listing.contains("path: /locks\n") && listing.contains("run `sync` on the directory"), "{listing}");
+    assert_eq!(errno(sync(&here.join("locks"))), Some(libc::EIO), "the directory reports the loss");
+    data.write_all(b"again").and_then(|()| data.sync_all()).expect("the user can continue");
 }

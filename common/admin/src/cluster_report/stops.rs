@@ -30,7 +30,7 @@ pub struct StoppedView {
 pub struct StopView {
     /// The user on the client's machine, or null if all users are stopped.
     pub user: Option<u32>,
-    /// "lock", "descriptor", "file" or "directory".
+    /// "lock", "descriptor", "file", "directory" or "mount".
     pub kind: &'static str,
     /// The path from the mount point, or `<inode N>`.
     pub path: String,

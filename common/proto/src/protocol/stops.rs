@@ -26,8 +26,10 @@ pub enum StopKind {
     Descriptor,
     /// Changes to a file.
     File,
-    /// Changes to the entries of a directory.
+    /// A name that was assigned exclusively in a directory.
     Directory,
+    /// Any data or names, which no later name may follow.
+    Mount,
 }
 
 impl StopKind {
@@ -38,6 +40,7 @@ impl StopKind {
             Self::Descriptor => "descriptor",
             Self::File => "file",
             Self::Directory => "directory",
+            Self::Mount => "mount",
         }
     }
 
@@ -48,8 +51,9 @@ impl StopKind {
             Self::Descriptor => "changes were lost while the file was open, so writes through those descriptors fail",
             Self::File => "changes were lost, so writes, renames and links of the file fail",
             Self::Directory => {
-                "names were lost, so changes in the directory fail, as do renames of it or its ancestors"
+                "a new name in the directory was lost and may have been a lock, so all changes on the mount fail"
             }
+            Self::Mount => "data or names were lost, so creates, links, renames and removals fail on the whole mount",
         }
     }
 
@@ -59,7 +63,10 @@ impl StopKind {
             Self::Lock => "end the program that had the lock, or make it unlock or close the file",
             Self::Descriptor => "restart the program, or make it open the file again or call fsync",
             Self::File => "run `sync` on the file, which fails once; the lost changes do not return",
-            Self::Directory => "run `sync` on the directory, which fails once; the lost names do not return",
+            Self::Directory => {
+                "end the job that made it; run `sync` on the directory or on the mount point, which fails once"
+            }
+            Self::Mount => "run `sync DIRECTORY` on any directory, which fails once; the lost changes do not return",
         }
     }
 }

@@ -12,6 +12,8 @@ pub(crate) fn singles(mutation: &Mutation) -> Vec<&Mutation> {
 
 /// Returns whether a mutation is or contains a commit.
 pub(crate) fn has_commits(mutation: &Mutation) -> bool {
-    let is_commit = |single: &Mutation| matches!(single, Mutation::CommitStored { .. } | Mutation::CommitMerged { .. });
+    let is_commit = |single: &Mutation| {
+        matches!(single, Mutation::CommitStored { .. } | Mutation::CommitMerged { .. } | Mutation::Flush { .. })
+    };
     singles(mutation).into_iter().any(is_commit)
 }

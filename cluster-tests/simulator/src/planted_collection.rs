@@ -48,7 +48,7 @@ impl PlantedCollection {
 pub(crate) fn newest(command: &Command) -> Command {
     let mut command = command.clone();
     let forge = |mutation: &mut Mutation| {
-        if let Mutation::CommitStored { generations, .. } = mutation {
+        if let Mutation::CommitStored { generations, .. } | Mutation::Flush { generations, .. } = mutation {
             generations.fill(Generation(u64::MAX));
         }
     };

@@ -295,7 +295,13 @@ impl RequestHandler for PlantedService {
         }
         if self.planted == Planted::TurnWithoutRecalls
             && let Some(MetadataRequest::Mutate { stamp, mutation, .. }) = &request
-            && matches!(mutation, Mutation::AcquireExclusive { .. } | Mutation::CommitStored { .. })
+            && matches!(
+                mutation,
+                Mutation::AcquireExclusive { .. }
+                    | Mutation::AcquireToRewrite { .. }
+                    | Mutation::CommitStored { .. }
+                    | Mutation::Flush { .. }
+            )
             && let Some(done) = self.carry_out_unasked(&incoming, *stamp, mutation).await
         {
             return Ok(done);

@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{InodeId, SessionId, SlotId};
-use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, Placement};
 use cairn_proto::protocol::resumption::Holding;
 
 use super::command::Use;
@@ -124,10 +125,13 @@ pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> 
         | Mutation::CommitStored { inode, append: false, .. }
         | Mutation::CommitMerged { inode, .. } => is_broken(view, session, *inode),
         Mutation::SetAttributes { inode, changes } if changes.was_kept_in_memory() => {
-            let sets_permissions = changes.mode.or(changes.uid).or(changes.gid).is_some();
-            let has_others =
-                claimed(view, session, *inode)?.is_some_and(|(claim, now)| !claim.has_permissions_of(&now));
-            Ok((sets_permissions && has_others) || is_broken(view, session, *inode)?)
+            Ok(undoes_permissions(view, session, *inode, changes)? || is_broken(view, session, *inode)?)
+        }
+        Mutation::Flush { inode, extents, placement, changes, .. } => {
+            let changes = changes.as_deref().copied().unwrap_or_default();
+            Ok(undoes_permissions(view, session, *inode, &changes)?
+                || (is_broken(view, session, *inode)?
+                    && moved_from(view, session, *inode, extents, *placement)?.is_none()))
         }
         Mutation::SetLock { lock, .. } => {
             let claim = claimed(view, session, lock.inode)?;
@@ -135,6 +139,41 @@ pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> 
         }
         _ => Ok(false),
     }
+}
+
+/// Returns whether buffered changes set permissions that another session has set too.
+fn undoes_permissions(
+    view: &dyn ReadView,
+    session: SessionId,
+    id: InodeId,
+    changes: &AttributeChanges,
+) -> Result<bool, StorageError> {
+    Ok(changes.sets_permissions()
+        && claimed(view, session, id)?.is_some_and(|(claim, now)| !claim.has_permissions_of(&now)))
+}
+
+/// Returns `None` unless a flush consists of appends that move to the end of the file, because the claim is broken.
+/// The result is the offset, as the session counts, below which its appends are stored already.
+pub(super) fn moved_from(
+    view: &dyn ReadView,
+    session: SessionId,
+    id: InodeId,
+    extents: &[NewExtent],
+    placement: Placement,
+) -> Result<Option<u64>, StorageError> {
+    let may_move = match placement {
+        Placement::Offsets | Placement::Replacement => false,
+        Placement::Appended => true,
+        Placement::AppendedUnderLock => lapse(view, session)?.is_some_and(|lapse| !lapse.has_lost_lock),
+    };
+    let Some(first) = extents.first().filter(|_| may_move) else { return Ok(None) };
+    let Some((claim, inode)) = claimed(view, session, id)? else { return Ok(None) };
+    // The extents have not been validated yet.
+    let is_contiguous = extents
+        .windows(2)
+        .all(|pair| pair[0].extent.offset.checked_add(pair[0].extent.length) == Some(pair[1].extent.offset));
+    let moves = is_contiguous && !claim.was_removed(&inode) && is_broken(view, session, id)?;
+    Ok(claim.details.own_end.filter(|own_end| moves && first.extent.offset <= *own_end))
 }
 
 /// Returns, for each request slot of a session, the sequence number of its last mutation, or 0.

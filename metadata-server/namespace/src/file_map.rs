@@ -256,6 +256,19 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
     Ok(())
 }
 
+/// Truncates a file to zero, even if this command has written to it. The caller stores the inode.
+pub(crate) fn empty(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode) -> Result<(), Fault> {
+    cut(state, id, inode, 0)?;
+    // A trim hides only the extents of earlier commands, and not those of an earlier operation of the batch.
+    if inode.trim.is_some() && state.affected.changed.contains(&id) {
+        for extent in touching(state.view(), id, inode, (0, u64::MAX))? {
+            remove(state, id, inode, &extent)?;
+        }
+    }
+    inode.size = 0;
+    Ok(())
+}
+
 /// Hides the extents at or after the offset `from`, and queues them for garbage collection.
 fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     inode.trim = Some(Trim { from, before: state.sequence });

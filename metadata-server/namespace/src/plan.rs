@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::inode_flags::FLAGS_XATTR;
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
+use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode, Placement};
 use cairn_proto::protocol::publication::{Condition, Content};
 
 use super::trash::index;
@@ -65,6 +65,7 @@ pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
 pub fn keeps_data(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::SetAttributes { changes, .. } => changes.size.is_none(),
+        Mutation::Flush { extents, placement, .. } => extents.is_empty() && *placement != Placement::Replacement,
         // Pages that were modified through a mapping must be stored before a flag forbids that.
         Mutation::SetXattr { name, .. } => name != FLAGS_XATTR,
         Mutation::Open { .. }
@@ -95,12 +96,16 @@ pub fn changed_entries(mutation: &Mutation, directory: InodeId) -> Option<Vec<Na
 ///
 /// The state machine decides where an append begins, but never places it below the end of the file. A client keeps
 /// nothing beyond the size that it knows, and a truncation recalls the rest. An append thus needs no lower limit.
+/// A flush of appends has no result, because only the state machine decides whether its offsets apply.
 pub fn changed_data(mutation: &Mutation, file: InodeId) -> Option<u64> {
     let offset = match mutation {
         Mutation::Commit { append: true, .. } | Mutation::CommitStored { append: true, .. } => Some(u64::MAX),
         Mutation::Commit { extents, .. }
         | Mutation::CommitStored { extents, .. }
-        | Mutation::CommitMerged { extents, .. } => extents.iter().map(|new| new.extent.offset).min(),
+        | Mutation::CommitMerged { extents, .. }
+        | Mutation::Flush { extents, placement: Placement::Offsets, .. } => {
+            extents.iter().map(|new| new.extent.offset).min()
+        }
         Mutation::SetAttributes { changes, .. } => changes.size,
         Mutation::Allocate { offset, .. } | Mutation::CopyRange { offset, .. } => Some(*offset),
         _ => None,
@@ -133,12 +138,13 @@ impl Plan<'_> {
             Mutation::Open { inode, mode, exclusive_lease } => {
                 self.show(*inode, *exclusive_lease && *mode == OpenMode::Write)?;
             }
-            Mutation::AcquireExclusive { inode } => self.show(*inode, true)?,
+            Mutation::AcquireExclusive { inode } | Mutation::AcquireToRewrite { inode } => self.show(*inode, true)?,
             Mutation::LeaseInAdvance { inodes } => inodes.iter().try_for_each(|inode| self.show(*inode, true))?,
             Mutation::SetAttributes { inode, .. }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }
             | Mutation::CommitMerged { inode, .. }
+            | Mutation::Flush { inode, .. }
             | Mutation::SetXattr { inode, .. }
             | Mutation::RemoveXattr { inode, .. }
             | Mutation::SetAcl { inode, .. }

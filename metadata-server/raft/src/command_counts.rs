@@ -121,7 +121,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
     match mutation {
         Mutation::Create { .. } => "create",
         Mutation::Open { .. } => "open",
-        Mutation::AcquireExclusive { .. } => "acquire_exclusive",
+        Mutation::AcquireExclusive { .. } | Mutation::AcquireToRewrite { .. } => "acquire_exclusive",
         Mutation::GiveUpExclusive { .. } => "give_up_exclusive",
         Mutation::Release { .. } => "release",
         Mutation::SetAttributes { .. } | Mutation::ChangeMode { .. } => "set_attributes",
@@ -129,7 +129,10 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::Unlink { .. } => "unlink",
         Mutation::RemoveDirectory { .. } => "remove_directory",
         Mutation::Rename { .. } => "rename",
-        Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::CommitMerged { .. } => "commit",
+        Mutation::Commit { .. }
+        | Mutation::CommitStored { .. }
+        | Mutation::CommitMerged { .. }
+        | Mutation::Flush { .. } => "commit",
         Mutation::SetXattr { .. } => "set_xattr",
         Mutation::RemoveXattr { .. } => "remove_xattr",
         Mutation::SetAcl { .. } => "set_acl",

@@ -40,13 +40,24 @@ impl LeaseTable {
         let Some(sender) = self.pending.get(&id).filter(|change| change.in_turn).map(|change| change.sender) else {
             return false;
         };
+        self.is_next(sender, Some(id), inode, holder) && self.contention.allows_turn(inode, now, &self.rules)
+    }
+
+    /// Returns whether a writer may take over the exclusive lease if it does not matter whether the lease pays for its
+    /// recall. That is so unless another request goes first, or the sender has yet to acknowledge a recall of the
+    /// inode. `id` is the writer's own mutation, if that has begun.
+    pub fn is_next(
+        &self,
+        sender: SessionId,
+        id: Option<MutationId>,
+        inode: InodeId,
+        holder: Option<SessionId>,
+    ) -> bool {
         let goes_first =
             |other: &PendingMutation| other.sender == sender || !(other.in_turn || holder == Some(other.sender));
         let needs_inode = |other: &PendingMutation| other.fenced.contains(&inode) || other.places.contains(&inode);
-        let mut others = self.pending.iter().filter(|(other, change)| **other != id && needs_inode(change));
-        !others.any(|(_, other)| goes_first(other))
-            && self.holders.of(sender, inode).recalls == 0
-            && self.contention.allows_turn(inode, now, &self.rules)
+        let mut others = self.pending.iter().filter(|(other, change)| Some(**other) != id && needs_inode(change));
+        !others.any(|(_, other)| goes_first(other)) && self.holders.of(sender, inode).recalls == 0
     }
 
     /// Records that the holder of a file's exclusive lease begins to grant the file's locks.

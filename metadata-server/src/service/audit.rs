@@ -87,6 +87,7 @@ impl Change {
         };
         let refused = match result {
             Some(MutationResult::Batch { refused, .. }) => &refused[..],
+            Some(MutationResult::BatchUndone { .. }) => return,
             _ => &[],
         };
         let mut paths = BatchPaths::new(&*self.before, operations.len());
@@ -120,13 +121,8 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
             let did = if *mode == RenameMode::Exchange { "exchanged" } else { "renamed" };
             return Some((did, paths.of_name(*parent, name), Some(paths.of_name(*new_parent, new_name))));
         }
-        Mutation::SetAttributes { inode, changes: AttributeChanges { mode, uid, gid, .. } } => {
-            let mode = mode.map(|mode| format!("mode {mode:04o}"));
-            let owner = uid.map(|uid| format!("user {uid}"));
-            let group = gid.map(|gid| format!("group {gid}"));
-            let rights: Vec<String> = [mode, owner, group].into_iter().flatten().collect();
-            (inode, rights.join(", ").into_bytes())
-        }
+        Mutation::SetAttributes { inode, changes } => (inode, permissions(changes)),
+        Mutation::Flush { inode, changes: Some(changes), .. } => (inode, permissions(changes)),
         Mutation::ChangeMode { inode, set, clear } => (inode, format!("mode +{set:04o} -{clear:04o}").into_bytes()),
         Mutation::SetAcl { inode, acl: Some(_), .. } => (inode, b"an access control list".to_vec()),
         Mutation::SetAcl { inode, acl: None, .. } => (inode, b"no access control list".to_vec()),
@@ -139,4 +135,12 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
         _ => return None,
     };
     Some(("gave", paths.of_inode(*inode), Some(rights)))
+}
+
+fn permissions(changes: &AttributeChanges) -> Vec<u8> {
+    let mode = changes.mode.map(|mode| format!("mode {mode:04o}"));
+    let owner = changes.uid.map(|uid| format!("user {uid}"));
+    let group = changes.gid.map(|gid| format!("group {gid}"));
+    let rights: Vec<String> = [mode, owner, group].into_iter().flatten().collect();
+    rights.join(", ").into_bytes()
 }

@@ -75,7 +75,9 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
         Mutation::Release { opens } => at_most("released open references", opens.len(), tunables().leases_per_message),
         Mutation::SetLock { lock, .. } if lock.owner.is_retained() => Err(invalid("this lock owner is reserved")),
         Mutation::Unlock { owners, .. } => at_most("lock owners", owners.len(), tunables().leases_per_message),
-        Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. } => {
+        Mutation::CommitStored { extents, .. }
+        | Mutation::CommitMerged { extents, .. }
+        | Mutation::Flush { extents, .. } => {
             let largest = extents.iter().map(|new| new.missed.len()).max().unwrap_or(0);
             at_most("disks that lack a block", largest, MISSED_MAX)
         }
@@ -99,6 +101,7 @@ fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
         | Mutation::Unlink { .. }
         | Mutation::RemoveDirectory { .. }
         | Mutation::Rename { mode: RenameMode::Replace | RenameMode::NoReplace | RenameMode::Exchange, .. }
+        | Mutation::Flush { .. }
         | Mutation::CommitStored { append: false, .. } => check_mutation(mutation),
         other => Err(invalid(format!("a batch cannot contain {other:?}"))),
     }

@@ -4,10 +4,10 @@
 //! leader therefore proposes an empty batch with that stamp, as a client does to withdraw a mutation. The request slot
 //! then remembers one result for all attempts.
 
-use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::SessionId;
+use cairn_proto::extent::{ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::inode_flags::FLAGS_XATTR;
-use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult, Query, Stamp};
+use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult, Placement, Query, Stamp};
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use crate::leader::context::{Context, broken};
@@ -60,12 +60,10 @@ fn adds_data(
         Mutation::CommitMerged { .. } if leader.metadata_space.takes_mapped_stores() => false,
         Mutation::Commit { inode, extents, .. }
         | Mutation::CommitStored { inode, extents, .. }
-        | Mutation::CommitMerged { inode, extents, .. } => {
-            // Buffered data outlasts its lease if its blocks could not be stored at the time of the recall.
-            let has_blocks = extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)));
-            !(cluster::exclusive_holder(view, *inode)? == Some(session)
-                || claims::is_held(view, session, *inode)?
-                || (has_blocks && leader.reserve.may_hold_data(session)))
+        | Mutation::CommitMerged { inode, extents, .. } => !may_be_buffered(view, leader, session, *inode, extents)?,
+        Mutation::Flush { inode, extents, placement, .. } => {
+            !may_be_buffered(view, leader, session, *inode, extents)?
+                && (!extents.is_empty() || is_kept(view, *inode, *placement == Placement::Replacement)?)
         }
         // A file with a flag can be removed only after the flag.
         Mutation::SetXattr { inode, name, .. } => name != FLAGS_XATTR || is_kept(view, *inode, false)?,
@@ -93,6 +91,7 @@ fn adds_data(
         | Mutation::Open { .. }
         | Mutation::Release { .. }
         | Mutation::AcquireExclusive { .. }
+        | Mutation::AcquireToRewrite { .. }
         | Mutation::LeaseInAdvance { .. }
         | Mutation::GiveUpExclusive { .. }
         | Mutation::ReserveInodes { .. }
@@ -101,4 +100,19 @@ fn adds_data(
         | Mutation::RetainLocks { .. }
         | Mutation::RetainFile { .. } => false,
     })
+}
+
+/// Returns whether the session may have buffered changes of a file with these extents.
+fn may_be_buffered(
+    view: &dyn ReadView,
+    leader: &Leader,
+    session: SessionId,
+    inode: InodeId,
+    extents: &[NewExtent],
+) -> Result<bool, StorageError> {
+    // Buffered data outlasts its lease if its blocks could not be stored at the time of the recall.
+    let has_blocks = extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)));
+    Ok(cluster::exclusive_holder(view, inode)? == Some(session)
+        || claims::is_held(view, session, inode)?
+        || (has_blocks && leader.reserve.may_hold_data(session)))
 }

@@ -51,7 +51,9 @@ pub(super) fn assert_may_wait(context: &Context, session: SessionId, mutation: &
     let view = context.group.view();
     let is_holder = match mutation {
         Mutation::Batch { .. } => !claims::has_any(&*view, session)?,
-        Mutation::CommitStored { inode, .. } => cluster::exclusive_holder(&*view, *inode)? == Some(session),
+        Mutation::CommitStored { inode, .. } | Mutation::Flush { inode, .. } => {
+            cluster::exclusive_holder(&*view, *inode)? == Some(session)
+        }
         _ => false,
     };
     if is_holder {

@@ -65,7 +65,7 @@ impl MutationRequest {
 
     /// Returns whether the mutation may carry changes that occupy the client's buffers until the response arrives.
     fn may_be_buffered(&self) -> bool {
-        matches!(self.mutation, Mutation::Batch { .. } | Mutation::CommitStored { .. })
+        matches!(self.mutation, Mutation::Batch { .. } | Mutation::CommitStored { .. } | Mutation::Flush { .. })
     }
 
     /// Returns whether the mutation only requests exclusive leases, without changing any file. Such a mutation acquires
@@ -90,6 +90,9 @@ pub(super) async fn mutate(
     let permit = leader.access.permit(&sent.author.certificate);
     let is_allowed = permit.is_some() && leader.metadata_space.level(context) == Level::Ample;
     let may_take = admit_leases(&mut sent.mutation, is_allowed);
+    if let (Mutation::AcquireToRewrite { inode }, true) = (&sent.mutation, may_take) {
+        turns::wait_to_rewrite(context, leader, deadline, session, *inode).await?;
+    }
     let mut affected = affected(context, &sent, &refused, may_take)?;
     let mut fence =
         MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, turn))?;
@@ -265,7 +268,9 @@ fn enter(
         if known.exclusive.is_some_and(|holder| holder != session) {
             known.exclusive = cluster::exclusive_holder(&*context.group.view(), known.inode).map_err(broken)?;
         }
+        let rewrites = matches!(sent.mutation, Mutation::AcquireToRewrite { .. });
         known.take &= sent.is_batch()
+            || (rewrites && table.is_next(session, Some(id), known.inode, known.exclusive))
             || table.may_take_exclusive(id, known.inode, now)
             || table.may_take_turn(id, known.inode, known.exclusive, now);
         // A delegation would take all entries from a client that is using them, and its next path would end it.

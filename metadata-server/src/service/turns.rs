@@ -2,11 +2,13 @@
 //! writes and lock requests of clients that do not hold it. Mutations that name a directory entry take turns with it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::locks::LockRequest;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, Query, QueryResult};
+use tokio::time::Instant;
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -16,6 +18,11 @@ use crate::lease::{LeaseTable, MutationId};
 use crate::namespace::plan::AffectedInode;
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
+
+/// The longest time for which a rewrite lets other requests go first. A parked request has this long to be repeated.
+const REWRITE_WAIT: Duration = Duration::from_millis(500);
+/// The interval at which a waiting rewrite looks at the lease table.
+const REWRITE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The turn that a mutation lets the holder of the lease finish.
 #[derive(Clone, Copy)]
@@ -46,9 +53,10 @@ pub(super) async fn wait(
     mutation: &Mutation,
 ) -> Result<Turn, ServiceError> {
     let (inode, wants_lease) = match *mutation {
-        Mutation::AcquireExclusive { inode } => (inode, true),
+        Mutation::AcquireExclusive { inode } | Mutation::AcquireToRewrite { inode } => (inode, true),
         Mutation::CommitStored { inode, .. }
         | Mutation::CommitMerged { inode, .. }
+        | Mutation::Flush { inode, .. }
         | Mutation::SetLock { lock: LockRequest { inode, .. }, .. } => (inode, false),
         _ => return wait_for_entries(context, leader, wait_limit, session, mutation).await.map(|()| Turn::None),
     };
@@ -69,6 +77,26 @@ pub(super) async fn wait(
     }
     let is_alone = !leader.turns.has_several(&Subject::File(inode)) && !leader.locks.has_several(inode);
     Ok(if is_alone { Turn::Long } else { Turn::Short })
+}
+
+/// Waits briefly until nothing keeps a rewrite from the exclusive lease. On a file that others poll, the session's
+/// previous lease has just been recalled, so its acknowledgment or a parked reader is often still on its way.
+pub(super) async fn wait_to_rewrite(
+    context: &Context,
+    leader: &Leader,
+    deadline: Instant,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<(), ServiceError> {
+    let until = deadline.min(Instant::now() + REWRITE_WAIT);
+    while Instant::now() < until {
+        let holder = cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken)?;
+        if holder == Some(session) || leader.leases.with(|table| table.is_next(session, None, inode, holder)) {
+            break;
+        }
+        tokio::time::sleep(REWRITE_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Waits for the earlier mutations of the same directory entries. If this one overtook them, they would have recalled

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
-use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Query, TimeChange};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Placement, Query, TimeChange};
 use cairn_proto::protocol::publication::Condition;
 
 /// The name of the one file in each directory of the model.
@@ -243,10 +243,17 @@ impl Model {
             Mutation::CommitMerged { inode, replaces: Some(_), .. } => self.read(*inode).max(self.write(*inode)),
             Mutation::Open { inode, mode: OpenMode::Write, .. }
             | Mutation::AcquireExclusive { inode }
+            | Mutation::AcquireToRewrite { inode }
+            | Mutation::Flush { inode, changes: None, .. }
             | Mutation::Commit { inode, .. }
             | Mutation::CommitStored { inode, .. }
             | Mutation::CommitMerged { inode, .. }
             | Mutation::Allocate { inode, .. } => self.write(*inode),
+            Mutation::Flush { inode, extents, placement, changes: Some(changes), .. } => {
+                let of_changes = self.mutation(&Mutation::SetAttributes { inode: *inode, changes: **changes });
+                let writes = !extents.is_empty() || *placement == Placement::Replacement;
+                if writes { of_changes.max(self.write(*inode)) } else { of_changes }
+            }
             Mutation::CopyRange { source, inode, .. } => self.read(*source).max(self.write(*inode)),
             Mutation::CopyFromTrash { inode, .. } => only_if(self.is_root()).max(self.write(*inode)).max(Gone),
             Mutation::CopyFromSnapshot { inode, .. } => self.write(*inode).max(Gone),

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::memory_cluster::{MemoryCluster, name};
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::metadata::{
-    AttributeChanges, Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query,
-    QueryResult, RenameMode,
+    AttributeChanges, Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Placement,
+    Query, QueryResult, RenameMode,
 };
 use cairn_proto::protocol::publication::{Condition, Content};
 use cairn_proto::protocol::{FsError, ServiceError};
 
-use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod, create, open, rename};
-use super::requests::{commit, publish, replace, set_xattr, writes};
+use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, batch, chmod, create, open, rename};
+use super::requests::{commit, flush, publish, replace, set_xattr, writes};
 
 /// Returns a cluster, a client without limits, the directory `/team`, and a client that is confined to it.
 async fn team(users: (u32, u32)) -> (Arc<MemoryCluster>, Client, InodeId, Client) {
@@ -122,6 +122,19 @@ async fn an_operation_is_checked_against_what_the_batch_has_done_before() {
         [None, Some(Failure::Fs(FsError::Stale))]
     );
     assert_eq!(cluster.attributes(next).mode, 0o600);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forbidden_flush_undoes_its_batch() {
+    let (_cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    let inode = owner.make(team, "of root", NewNode::File, 0, 0o644).await;
+    let rewrite = (None, flush(inode, Placement::Replacement, None));
+    let marker = (None, create(team, "marker", NewNode::File, 1000, 0o600));
+    for operations in [vec![rewrite.clone()], vec![rewrite, marker]] {
+        let refused = vec![(0, FsError::AccessDenied)];
+        assert_eq!(guest.mutate(batch(operations)).await, Ok(MutationResult::BatchUndone { refused }));
+    }
+    assert!(guest.query(Query::Lookup { parent: team, name: name("marker") }).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,8 +17,8 @@ use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::losses::LossReport;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, RenameMode, Stamp, TakenFor,
-    TimeChange, XattrMode,
+    AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Placement, Query, RenameMode, Stamp,
+    TakenFor, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
@@ -77,6 +77,12 @@ pub(super) fn commit(inode: InodeId) -> Mutation {
     Mutation::CommitStored { inode, extents, generations, append, minimum_size: 0, mtime: None, clear_suid_sgid }
 }
 
+/// Stores nothing but the truncation of a replacement and these changes. It asks to keep the setuid and setgid bits.
+pub(super) fn flush(inode: InodeId, placement: Placement, changes: Option<AttributeChanges>) -> Mutation {
+    let (extents, generations, changes) = (Vec::new(), Vec::new(), changes.map(Box::new));
+    Mutation::Flush { inode, extents, generations, placement, mtime: None, clear_suid_sgid: false, changes }
+}
+
 pub(super) fn set_xattr(inode: InodeId, name: &'static str) -> Mutation {
     Mutation::SetXattr { inode, name: name.into(), value: "value".into(), mode: XattrMode::Any }
 }
@@ -96,15 +102,18 @@ pub(super) fn replace(parent: InodeId, text: &str, content: Content) -> Mutation
 /// All ways to change the data of a file, each of which asks to keep the setuid and setgid bits.
 pub(super) fn writes(source: InodeId, inode: InodeId) -> Vec<Mutation> {
     let (offset, length, clear_suid_sgid) = (0, 1, false);
+    let (extents, generations, placement) = (one_byte(), vec![Generation(0)], Placement::Offsets);
     vec![
         commit(inode),
+        Mutation::Flush { inode, extents, generations, placement, mtime: None, clear_suid_sgid, changes: None },
+        flush(inode, Placement::Replacement, None),
         Mutation::Allocate { inode, offset, length, mode: AllocateMode::Zero, keep_size: false, clear_suid_sgid },
         Mutation::CopyRange { source, source_offset: 0, inode, offset, length, clear_suid_sgid },
         Mutation::SetAttributes { inode, changes: AttributeChanges { size: Some(3), ..AttributeChanges::default() } },
     ]
 }
 
-/// The mutations that a batch may hold. Those with two inodes take one from each site.
+/// The mutations that a batch may hold, except flushes. Those with two inodes take one from each site.
 pub(super) fn loggable_mutations(site: Site, other: Site) -> Vec<Mutation> {
     let Site { directory: parent, file: inode } = site;
     let none = AttributeChanges::default();
@@ -148,6 +157,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::CreateUnnamed { parent, mode, umask, uid, gid, open, exclusive_lease: false, may_be_named: true },
         Mutation::AcquireExclusive { inode },
         Mutation::AcquireExclusive { inode: parent },
+        Mutation::AcquireToRewrite { inode },
         Mutation::GiveUpExclusive { inodes: vec![inode] },
         Mutation::SetAcl { inode, kind: AclKind::Access, acl: None, clear_sgid: false },
         Mutation::Link { inode: parent, parent: other.directory, name: name("link") },
@@ -188,6 +198,12 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
     for replaces in [None, Some(Replaced { data_version: DataVersion(0), extents: Replaced::digest(&[]) })] {
         let (extents, generations, mtime) = (one_byte(), vec![Generation(0)], None);
         all.push(Mutation::CommitMerged { inode, extents, generations, replaces, mtime, clear_suid_sgid: false });
+    }
+    let kept = AttributeChanges { ctime: Some(LATER), ..AttributeChanges::default() };
+    for changes in [AttributeChanges { mode: Some(0o600), ..kept }, AttributeChanges { uid: Some(0), ..kept }] {
+        all.extend(
+            [Placement::Offsets, Placement::Replacement].map(|placement| flush(inode, placement, Some(changes))),
+        );
     }
     for name in XATTRS {
         all.extend([set_xattr(inode, name), Mutation::RemoveXattr { inode, name: name.into() }]);

@@ -125,11 +125,17 @@ impl MemoryCluster {
         }
         match &message {
             MetadataRequest::Mutate {
-                mutation: Mutation::CommitStored { .. } | Mutation::CommitMerged { .. }, ..
+                mutation: Mutation::CommitStored { .. } | Mutation::CommitMerged { .. } | Mutation::Flush { .. },
+                ..
             } => {
                 drop(self.commits.lock().await);
             }
-            MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } => drop(self.batches.lock().await),
+            MetadataRequest::Mutate { mutation: Mutation::Batch { operations }, .. } => {
+                drop(self.batches.lock().await);
+                if operations.iter().any(|operation| matches!(operation.mutation, Mutation::Flush { .. })) {
+                    drop(self.commits.lock().await);
+                }
+            }
             MetadataRequest::Mutate { mutation: Mutation::Unlink { .. }, .. } => {
                 drop(self.removals_to_come.lock().await);
             }
@@ -168,9 +174,19 @@ impl MemoryCluster {
     fn check(&self, message: &MetadataRequest) {
         match message {
             MetadataRequest::Mutate {
-                mutation: Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. },
+                mutation:
+                    Mutation::CommitStored { extents, .. }
+                    | Mutation::CommitMerged { extents, .. }
+                    | Mutation::Flush { extents, .. },
                 ..
             } => self.check_extents(extents),
+            MetadataRequest::Mutate { mutation: Mutation::Batch { operations }, .. } => {
+                for operation in operations {
+                    if let Mutation::Flush { extents, .. } = &operation.mutation {
+                        self.check_extents(extents);
+                    }
+                }
+            }
             MetadataRequest::RecallsDone { session, recalls } => {
                 recalls.iter().for_each(|(ticket, _)| self.check_recall(*session, *ticket));
             }
@@ -254,7 +270,11 @@ impl MemoryCluster {
             MetadataReply::Reclaimed { held, .. } if !has_leases => held.clear(),
             MetadataReply::Mutated { result, effects } if !has_leases => {
                 effects.held.clear();
-                if let MetadataRequest::Mutate { mutation: Mutation::AcquireExclusive { inode }, .. } = message {
+                if let MetadataRequest::Mutate {
+                    mutation: Mutation::AcquireExclusive { inode } | Mutation::AcquireToRewrite { inode },
+                    ..
+                } = message
+                {
                     let opened = |attributes| MutationResult::Opened { attributes, exclusive: false, extents: None };
                     *result = self.find(*inode).map(opened).ok_or(FsError::Stale);
                 }
@@ -278,7 +298,9 @@ fn sent(mut message: MetadataRequest, has_leases: bool, listed_at_once: u32) -> 
             | Mutation::CreateUnnamed { exclusive_lease, .. }
             | Mutation::Open { exclusive_lease, .. } => *exclusive_lease = false,
             // It changes nothing and has an answer, as a refusal.
-            Mutation::AcquireExclusive { .. } => *mutation = Mutation::GiveUpExclusive { inodes: Vec::new() },
+            Mutation::AcquireExclusive { .. } | Mutation::AcquireToRewrite { .. } => {
+                *mutation = Mutation::GiveUpExclusive { inodes: Vec::new() }
+            }
             _ => {}
         },
         _ => {}

@@ -42,7 +42,9 @@ impl DurableBlocks {
     }
 
     fn check(&self, session: SessionId, single: &Mutation) -> Option<String> {
-        let (Mutation::CommitStored { extents, inode, .. } | Mutation::CommitMerged { extents, inode, .. }) = single
+        let (Mutation::CommitStored { extents, inode, .. }
+        | Mutation::CommitMerged { extents, inode, .. }
+        | Mutation::Flush { extents, inode, .. }) = single
         else {
             return None;
         };
@@ -67,6 +69,7 @@ impl DurableBlocks {
 fn carried_out<'a>(mutation: &'a Mutation, result: &MutationResult) -> Vec<&'a Mutation> {
     let is_refused = |index: usize| match result {
         MutationResult::Batch { refused, .. } => refused.iter().any(|(number, _)| *number as usize == index),
+        MutationResult::BatchUndone { .. } => true,
         _ => false,
     };
     let done = singles(mutation).into_iter().enumerate().filter(|(index, _)| !is_refused(*index));

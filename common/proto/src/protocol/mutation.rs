@@ -559,9 +559,8 @@ impl Mutation {
             Self::Publish(publication) | Self::PublishFile { publication, .. } => {
                 publication.condition != Condition::Absent
             }
-            Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
-                mode.is_some() || uid.is_some() || gid.is_some()
-            }
+            Self::SetAttributes { changes, .. } => changes.sets_permissions(),
+            Self::Flush { changes: Some(changes), .. } => changes.sets_permissions(),
             // The extended attributes that are checked here hold flags, file capabilities and security labels.
             Self::SetXattr { name, .. } | Self::RemoveXattr { name, .. } => {
                 name.starts_with(b"security.") || name.starts_with(b"trusted.") || name == FLAGS_XATTR

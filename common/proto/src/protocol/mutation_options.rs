@@ -121,6 +121,11 @@ impl AttributeChanges {
     pub fn was_kept_in_memory(&self) -> bool {
         self.ctime.is_some()
     }
+
+    /// Returns whether the changes set the mode, the owner or the group.
+    pub fn sets_permissions(&self) -> bool {
+        self.mode.or(self.uid).or(self.gid).is_some()
+    }
 }
 
 /// How the buffered data of a file relates to its stored data.

@@ -83,6 +83,8 @@ pub(crate) enum Rule {
     UncheckedClients,
     /// A lock that announces shared memory conflicts with the read locks of other sessions too.
     SharedMemory,
+    /// A claim records where its session's own data ends, so that buffered appends can move to the end of the file.
+    MovedAppends,
     /// The appointment of a manager or a gateway gives the access list a new version.
     ListedAppointments,
 }
@@ -114,7 +116,11 @@ impl Rule {
             | Self::FormerNames
             | Self::ExactLocks
             | Self::UnscannedClasses => 9,
-            Self::BoundedInodeNumbers | Self::ListedAppointments | Self::SharedMemory | Self::UncheckedClients => 10,
+            Self::BoundedInodeNumbers
+            | Self::MovedAppends
+            | Self::ListedAppointments
+            | Self::SharedMemory
+            | Self::UncheckedClients => 10,
         }
     }
 

@@ -73,6 +73,7 @@ pub(crate) fn check(state: &mut State<'_, '_>, mutation: &Mutation) -> Result<()
         Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::LeaseInAdvance { .. } => 5,
         Mutation::AccessedStrictly { .. } => 6,
         Mutation::CommitMerged { .. } | Mutation::RetainFile { .. } => 9,
+        Mutation::Flush { .. } | Mutation::AcquireToRewrite { .. } => 10,
         _ => return Ok(()),
     };
     if state.format()? < first_format { Err(FsError::NotSupported.into()) } else { Ok(()) }

@@ -4,7 +4,7 @@
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::LockRequest;
-use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::protocol::metadata::{Mutation, Placement};
 
 use super::acl;
 use crate::command::Use;
@@ -26,8 +26,11 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         | Mutation::CopyFromSnapshot { inode, .. } => vec![(*inode, Use::Overwrite)],
         Mutation::CopyRange { source, inode, .. } => vec![(*inode, Use::Overwrite), (*source, Use::Read)],
         Mutation::SetAttributes { inode, changes } => {
-            let permissions = changes.mode.or(changes.uid).or(changes.gid).map(|_| Use::SetPermissions);
-            changes.size.map(|_| Use::Overwrite).into_iter().chain(permissions).map(|used| (*inode, used)).collect()
+            changes_of(*inode, changes.size.is_some(), changes.sets_permissions())
+        }
+        Mutation::Flush { inode, extents, placement, changes, .. } => {
+            let overwrites = !extents.is_empty() || *placement == Placement::Replacement;
+            changes_of(*inode, overwrites, changes.as_ref().is_some_and(|changes| changes.sets_permissions()))
         }
         Mutation::SetAcl { inode, kind: AclKind::Access, .. } | Mutation::ChangeMode { inode, .. } => {
             vec![(*inode, Use::SetPermissions)]
@@ -48,6 +51,7 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
         // These mutations change no file. The operations of a batch are recorded one by one.
         Mutation::Open { .. }
         | Mutation::AcquireExclusive { .. }
+        | Mutation::AcquireToRewrite { .. }
         | Mutation::LeaseInAdvance { .. }
         | Mutation::GiveUpExclusive { .. }
         | Mutation::Release { .. }
@@ -64,6 +68,11 @@ fn uses_of(mutation: &Mutation) -> Vec<(InodeId, Use)> {
     // The response shows the attributes to the sender.
     uses.extend(mutation.inode().map(|inode| (inode, Use::Read)));
     uses
+}
+
+fn changes_of(inode: InodeId, overwrites: bool, sets_permissions: bool) -> Vec<(InodeId, Use)> {
+    let uses = [overwrites.then_some(Use::Overwrite), sets_permissions.then_some(Use::SetPermissions)];
+    uses.into_iter().flatten().map(|used| (inode, used)).collect()
 }
 
 /// Records a mutation that has succeeded.

@@ -40,6 +40,13 @@ pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
             && read::claims_of_others(view, Some(session), id)?.iter().all(|(_, other)| !other.may_have_locks());
         claim.details.locks = (!may_hide_locks).then(Vec::new);
     }
+    // Without the lease, the end of the file may be that of another session's data.
+    if state.follows(Rule::MovedAppends)?
+        && inode.is_file()
+        && read::exclusive_holder(state.view(), id)? == Some(session)
+    {
+        claim.details.own_end = Some(inode.size);
+    }
     let mut sessions = read::claimants(state.view(), id)?;
     sessions.push(session);
     state.put(keys::claimants(id), &Claimants(sessions));
@@ -171,6 +178,7 @@ pub(super) fn perform_under_claims(
     {
         if claim.data_version == old.data_version {
             claim.data_version = new.data_version;
+            claim.details.own_end = claim.details.own_end.and(Some(new.size));
         }
         if claim.has_permissions_of(&old) {
             claim.permissions = Claim::on(&new).permissions;
@@ -197,7 +205,9 @@ fn is_own_deleted_file(
     session: SessionId,
     mutation: &Mutation,
 ) -> Result<bool, StorageError> {
-    let (Mutation::CommitStored { inode, .. } | Mutation::SetAttributes { inode, .. }) = mutation else {
+    let (Mutation::CommitStored { inode, .. } | Mutation::SetAttributes { inode, .. } | Mutation::Flush { inode, .. }) =
+        mutation
+    else {
         return Ok(false);
     };
     Ok(claims::claim(state.view(), session, *inode)?.is_some_and(|claim| !claim.is_named)

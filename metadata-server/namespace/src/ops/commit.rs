@@ -36,11 +36,17 @@ pub(super) struct Commit<'m> {
 }
 
 pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<MutationResult, Fault> {
+    write(state, commit, false)
+}
+
+/// Applies a commit. With `truncates`, the commit must not be an append, and it replaces all of the file's data.
+pub(super) fn write(state: &mut State<'_, '_>, commit: &Commit<'_>, truncates: bool) -> Result<MutationResult, Fault> {
     let id = commit.inode;
     let mut inode = read::file(state.view(), id)?;
     let base = if commit.append { inode.size } else { 0 };
     let extents = placed(commit.extents, base, state.format()?)?;
-    let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
+    let kept = if truncates { 0 } else { inode.size };
+    let mut size = kept.max(extents.last().map_or(0, Extent::end));
     if !commit.append {
         size = size.max(commit.minimum_size);
     }
@@ -49,6 +55,9 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     }
     check_generations(state, commit)?;
     let written = commit.mtime.map(|stamp| stamped(state, stamp)).transpose()?;
+    if truncates {
+        file_map::empty(state, id, &mut inode)?;
+    }
     for extent in &extents {
         file_map::replace(state, id, &mut inode, extent)?;
     }
@@ -76,7 +85,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
         return Err(FsError::TooFewReplicas.into());
     }
     let mut last_change = inode.ctime.plus(TICK);
-    if !extents.is_empty() || size != inode.size {
+    if truncates || !extents.is_empty() || size != inode.size {
         inode.data_version.0 += 1;
         privileges::clear(state, id, &mut inode, commit.clear_suid_sgid)?;
         // The ctime does not have to advance here, so several commits of one write may share a ctime. Clients can still
@@ -146,7 +155,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
 }
 
 /// Validates the extents and returns them with their final offsets in the file.
-fn placed(new: &[NewExtent], base: u64, format: u32) -> Result<Vec<Extent>, FsError> {
+pub(super) fn placed(new: &[NewExtent], base: u64, format: u32) -> Result<Vec<Extent>, FsError> {
     if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
     }

@@ -7,9 +7,12 @@ use cairn_proto::inode_flags::{FLAGS_XATTR, InodeFlags};
 use cairn_proto::mode::is_effect_of_write;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AllocateMode, AttributeChanges, Mutation, NodeKind, OpenMode, TimeChange};
+use cairn_proto::protocol::metadata::{
+    AllocateMode, AttributeChanges, Mutation, NodeKind, OpenMode, Placement, TimeChange,
+};
 use cairn_proto::protocol::publication::{Condition, Content};
 
+use super::flush;
 use crate::fault::Fault;
 use crate::migrate::rules::Rule;
 use crate::storage::ReadView;
@@ -45,9 +48,17 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
             if !read::flags(view, *inode)?.any() {
                 return Ok(());
             }
-            // Only a client that had the exclusive lease before the flag was set stores appends at fixed offsets.
-            let may_be_buffered = claims::is_held(view, session, *inode)? || !Rule::DetailedClaims.holds_in(view)?;
-            change(view, *inode, *append || (may_be_buffered && overwrites_nothing(view, *inode, extents)?))
+            change(view, *inode, *append || is_buffered_append(view, session, *inode, extents)?)
+        }
+        Mutation::Flush { inode, extents, placement, changes, .. } => {
+            if !read::flags(view, *inode)?.any() {
+                return Ok(());
+            }
+            let is_moved = claims::moved_from(view, session, *inode, extents, *placement)?.is_some();
+            let only_adds = *placement != Placement::Replacement
+                && changes.as_deref().is_none_or(|changes| is_part_of_a_write(&flush::applied(changes, is_moved)))
+                && (is_moved || extents.is_empty() || is_buffered_append(view, session, *inode, extents)?);
+            change(view, *inode, only_adds)
         }
         Mutation::Create { parent, name, .. } => add_entry(view, *parent, name),
         Mutation::Link { inode, parent, name } => {
@@ -77,6 +88,7 @@ pub(super) fn check(view: &dyn ReadView, session: SessionId, mutation: &Mutation
         Mutation::Batch { .. }
         | Mutation::Open { mode: OpenMode::Read, .. }
         | Mutation::AcquireExclusive { .. }
+        | Mutation::AcquireToRewrite { .. }
         | Mutation::LeaseInAdvance { .. }
         | Mutation::GiveUpExclusive { .. }
         | Mutation::Release { .. }
@@ -101,6 +113,17 @@ fn check_new(view: &dyn ReadView, session: SessionId, id: InodeId, value: &[u8])
     }
     let may_buffer = read::exclusive_holder(view, id)? == Some(session) || claims::is_held(view, session, id)?;
     if may_buffer { Err(FsError::Locked.into()) } else { Ok(()) }
+}
+
+/// Only a client that had the exclusive lease before the flag was set stores appends at fixed offsets.
+fn is_buffered_append(
+    view: &dyn ReadView,
+    session: SessionId,
+    id: InodeId,
+    extents: &[NewExtent],
+) -> Result<bool, Fault> {
+    let may_be_buffered = claims::is_held(view, session, id)? || !Rule::DetailedClaims.holds_in(view)?;
+    Ok(may_be_buffered && overwrites_nothing(view, id, extents)?)
 }
 
 /// A client that resumes its session can repeat an append. It must not take the refusal of that for a loss.

@@ -17,6 +17,7 @@ mod create;
 mod defrag;
 mod directory;
 mod flags;
+mod flush;
 mod folder_replicas;
 mod former_names;
 mod holds;

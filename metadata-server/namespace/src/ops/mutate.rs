@@ -14,6 +14,7 @@ use cairn_proto::tunables::tunables;
 
 use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};
+use super::flush::{self, Flush};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
 use super::{
@@ -73,6 +74,7 @@ pub(crate) fn mutate(
     if stamp.sequence - 1 != last {
         return Ok(Outcome::BadSequence);
     }
+    let mut undone = None;
     let performed = state.atomically(|own| {
         own.affected.fenced = conditions.fenced.iter().copied().collect();
         // The first check is whether another session holds a delegation on one of the directories. Only that session
@@ -107,6 +109,11 @@ pub(crate) fn mutate(
                 result
             }
         };
+        if matches!(result, MutationResult::BatchUndone { .. }) {
+            // Only an error rolls the changes back. The result takes its place below.
+            undone = Some(result);
+            return Err(FsError::Conflict.into());
+        }
         if needs_mutation_fence(mutation) {
             own.affected.check(own.view(), stamp.session, conditions.keep_open.is_some())?;
         }
@@ -120,7 +127,7 @@ pub(crate) fn mutate(
     });
     let (result, changed): (_, Vec<InodeId>) = match performed {
         Ok((result, changed)) => (Ok(result), changed),
-        Err(Fault::Fs(error)) => (Err(error), Vec::new()),
+        Err(Fault::Fs(error)) => (undone.ok_or(error), Vec::new()),
         Err(Fault::OutsideFence(inodes)) => return Ok(Outcome::OutsideFence { inodes }),
         Err(Fault::Storage(error)) => return Err(error),
     };
@@ -169,7 +176,8 @@ fn is_exempt_from_quotas(state: &State<'_, '_>, session: SessionId, mutation: &M
     match mutation {
         Mutation::Commit { inode, .. }
         | Mutation::CommitStored { inode, .. }
-        | Mutation::CommitMerged { inode, .. } => {
+        | Mutation::CommitMerged { inode, .. }
+        | Mutation::Flush { inode, .. } => {
             Ok(opens::holds(state, session, *inode)? || claimed::is_held(state.view(), session, *inode)?)
         }
         Mutation::Batch { .. }
@@ -222,7 +230,9 @@ pub(crate) fn perform(
             create::create_unnamed(state, session, &new)
         }
         Mutation::Open { inode, mode, exclusive_lease } => opens::open(state, session, *inode, *mode, *exclusive_lease),
-        Mutation::AcquireExclusive { inode } => opens::acquire_exclusive(state, session, *inode),
+        Mutation::AcquireExclusive { inode } | Mutation::AcquireToRewrite { inode } => {
+            opens::acquire_exclusive(state, session, *inode)
+        }
         Mutation::GiveUpExclusive { inodes } => opens::release_exclusive(state, session, inodes),
         Mutation::Release { opens } => opens::release(state, session, opens),
         Mutation::SetAttributes { inode, changes } => set_attributes::set_attributes(state, *inode, changes),
@@ -257,6 +267,12 @@ pub(crate) fn perform(
             let (clear_suid_sgid, generations) = (*clear_suid_sgid, Some(&generations[..]));
             let commit = Commit { inode: *inode, extents, append, minimum_size, mtime, clear_suid_sgid, generations };
             commit::commit_merged(state, &commit, *replaces)
+        }
+        Mutation::Flush { inode, extents, generations, placement, mtime, clear_suid_sgid, changes } => {
+            let (placement, mtime, clear_suid_sgid) = (*placement, *mtime, *clear_suid_sgid);
+            let changes = changes.as_deref();
+            let buffered = Flush { inode: *inode, extents, generations, placement, mtime, clear_suid_sgid, changes };
+            flush::flush(state, session, &buffered)
         }
         Mutation::SetXattr { inode, name, value, mode } => xattr::set(state, *inode, name, value, *mode),
         Mutation::RemoveXattr { inode, name } => xattr::remove(state, *inode, name),
@@ -304,7 +320,8 @@ pub(crate) fn perform(
 
 /// Applies a batch of mutations that a client has already performed locally. The mutations keep their original order,
 /// and the timestamps that applications have seen. The whole batch is one transaction. Every mutation is expected to
-/// succeed. A mutation that fails changes nothing and is listed in the result.
+/// succeed. A mutation that fails changes nothing and is listed in the result. If a flush fails, the result is
+/// `BatchUndone`, and the caller must roll back all changes.
 ///
 /// If the session has claims, a namespace operation can conflict with the changes of other sessions. That operation and
 /// all later namespace operations are refused, so that the stored operations remain a prefix of the log.
@@ -317,7 +334,7 @@ fn batch(
     if operations.len() > tunables().operations_per_batch {
         return Err(FsError::Invalid.into());
     }
-    let (mut stored, mut refused) = (Vec::new(), Vec::new());
+    let (mut stored, mut refused, mut refused_flushes) = (Vec::new(), Vec::new(), Vec::new());
     let mut lapse = claimed::lapse(state.view(), session)?;
     for (number, operation) in (0..).zip(operations) {
         let checked = lapse.filter(|_| operation.is_acknowledged());
@@ -340,6 +357,9 @@ fn batch(
                 stored.push((number, attributes));
             }
             Ok(_) => {}
+            Err(Fault::Fs(error)) if matches!(operation.mutation, Mutation::Flush { .. }) => {
+                refused_flushes.push((number, error));
+            }
             Err(Fault::Fs(error)) => match checked {
                 Some(before) => {
                     state.put(keys::lapse(session), lapse.insert(Lapse { has_conflict: true, ..before }));
@@ -350,7 +370,10 @@ fn batch(
             Err(fault) => return Err(fault),
         }
     }
-    Ok(MutationResult::Batch { stored, refused })
+    Ok(match refused_flushes.is_empty() {
+        true => MutationResult::Batch { stored, refused },
+        false => MutationResult::BatchUndone { refused: refused_flushes },
+    })
 }
 
 fn perform_logged(

@@ -71,6 +71,9 @@ pub(crate) struct ClaimDetails {
     pub(crate) default_acl: Option<Bytes>,
     /// What is known about [`Claim::was_locked`] from feature level 9 on. With `None`, that flag ends all locks.
     pub(crate) taken: Option<TakenLocks>,
+    /// The size that the file would have if only this session had changed it. The session has stored all that it has
+    /// appended below this offset. It is set from feature level 10 on, if the claim replaces the exclusive lease.
+    pub(crate) own_end: Option<u64>,
 }
 
 /// All locks that other sessions have taken, and that may conflict with one of the claim's.
@@ -111,10 +114,14 @@ impl Claim {
     /// Returns whether buffered data may still be stored in the inode. If another session has removed or replaced the
     /// file without seeing that data, the data would vanish with the file.
     pub(crate) fn is_intact(&self, inode: &Inode) -> bool {
-        let was_removed = self.is_named && inode.links == 0;
         let has_other_data =
             self.details.was_overwritten || (inode.is_file() && self.data_version != inode.data_version);
-        !self.was_locked && !was_removed && !has_other_data
+        !self.was_locked && !self.was_removed(inode) && !has_other_data
+    }
+
+    /// Returns whether another session has removed the inode's last name.
+    pub(crate) fn was_removed(&self, inode: &Inode) -> bool {
+        self.is_named && inode.links == 0
     }
 
     /// Records another session's use of the inode.
@@ -264,12 +271,16 @@ impl Record for Lapse {
 
 /// `{data version u64}{mode u32}{uid u32}{gid u32}{was locked u8}{was leased u8}{is named u8}`, followed by
 /// `{count u32}{hash of a removed name u32}…`. The hash is the start of the name's BLAKE3 hash. Version 2 continues
-/// with the details. Version 3 has `{taken locks}{leased u16}` before them.
+/// with the details. Version 3 has `{taken locks}{leased u16}` before them. Version 4 has `{own end u64}{has taken
+/// locks u8}` before these two fields, which are then optional.
 impl Record for Claim {
     const NAME: &'static str = "claim";
 
     fn version(&self) -> u8 {
-        1 + u8::from(self.details != ClaimDetails::default()) + u8::from(self.details.taken.is_some())
+        match self.details.own_end {
+            Some(_) => 4,
+            None => 1 + u8::from(self.details != ClaimDetails::default()) + u8::from(self.details.taken.is_some()),
+        }
     }
 
     fn write(&self, out: &mut Writer) {
@@ -279,6 +290,10 @@ impl Record for Claim {
         out.u8(self.was_leased.into());
         out.u8(self.is_named.into());
         write_hashes(&self.removed_names, out);
+        if let Some(own_end) = self.details.own_end {
+            out.u64(own_end);
+            out.u8(self.details.taken.is_some().into());
+        }
         if let Some(taken) = &self.details.taken {
             write_locks(&taken.locks, out);
             out.u16(taken.leased);
@@ -298,9 +313,13 @@ impl Record for Claim {
             removed_names: read_hashes(input)?,
             details: match version {
                 2 => ClaimDetails::read(input)?,
-                3 => {
-                    let taken = Some(TakenLocks { locks: read_locks(input)?, leased: input.u16()? });
-                    ClaimDetails { taken, ..ClaimDetails::read(input)? }
+                3 | 4 => {
+                    let own_end = if version == 4 { Some(input.u64()?) } else { None };
+                    let taken = match version == 3 || flag(input)? {
+                        true => Some(TakenLocks { locks: read_locks(input)?, leased: input.u16()? }),
+                        false => None,
+                    };
+                    ClaimDetails { taken, own_end, ..ClaimDetails::read(input)? }
                 }
                 _ => ClaimDetails::default(),
             },
@@ -335,6 +354,7 @@ impl ClaimDetails {
             locks: if flag(input)? { Some(read_locks(input)?) } else { None },
             default_acl: flag(input)?.then(|| Bytes::copy_from_slice(input.rest())),
             taken: None,
+            own_end: None,
         })
     }
 }

@@ -11,7 +11,7 @@ use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Mutation, NewNode, OpenMode, Query, RenameMode, TimeChange, XattrMode,
+    AllocateMode, AttributeChanges, Mutation, NewNode, OpenMode, Placement, Query, RenameMode, TimeChange, XattrMode,
 };
 use proptest::option::of;
 use proptest::prelude::*;
@@ -191,6 +191,23 @@ fn bytes_of_files() -> impl Strategy<Value = Mutation> {
     prop_oneof![3 => commit, 4 => allocate, 1 => copy]
 }
 
+fn flushes() -> impl Strategy<Value = Mutation> {
+    let placements =
+        vec![Placement::Offsets, Placement::Replacement, Placement::Appended, Placement::AppendedUnderLock];
+    let extents = prop::collection::vec(extent(), 0..4);
+    (inode(), extents, select(placements), of(time()), any::<bool>(), of(changes())).prop_map(
+        |(inode, extents, placement, mtime, clear_suid_sgid, changes)| Mutation::Flush {
+            inode,
+            generations: vec![Generation(1); extents.len()],
+            extents,
+            placement,
+            mtime,
+            clear_suid_sgid,
+            changes: changes.map(Box::new),
+        },
+    )
+}
+
 fn attributes() -> impl Strategy<Value = Mutation> {
     let modes = vec![XattrMode::Any, XattrMode::Create, XattrMode::Replace, XattrMode::CreateAndReplace];
     let set = (inode(), text(), text(), select(modes)).prop_map(|(inode, name, value, mode)| Mutation::SetXattr {
@@ -219,6 +236,7 @@ fn uses() -> impl Strategy<Value = Mutation> {
         3 => (inode(), open_mode(), any::<bool>())
             .prop_map(|(inode, mode, exclusive_lease)| Mutation::Open { inode, mode, exclusive_lease }),
         1 => inode().prop_map(|inode| Mutation::AcquireExclusive { inode }),
+        1 => inode().prop_map(|inode| Mutation::AcquireToRewrite { inode }),
         1 => prop::collection::vec(inode(), 0..4).prop_map(|inodes| Mutation::GiveUpExclusive { inodes }),
         1 => opens.prop_map(|opens| Mutation::Release { opens }),
         3 => (lock(), number(), any::<bool>())
@@ -230,7 +248,13 @@ fn uses() -> impl Strategy<Value = Mutation> {
 /// Any change.
 pub(super) fn mutation() -> impl Strategy<Value = Mutation> {
     // Without the boxes, an unoptimized build overflows its stack.
-    prop_oneof![3 => names().boxed(), 6 => bytes_of_files().boxed(), 3 => attributes().boxed(), 2 => uses().boxed()]
+    prop_oneof![
+        3 => names().boxed(),
+        6 => bytes_of_files().boxed(),
+        2 => flushes().boxed(),
+        3 => attributes().boxed(),
+        2 => uses().boxed(),
+    ]
 }
 
 /// Any question.

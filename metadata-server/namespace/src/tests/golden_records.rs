@@ -189,7 +189,12 @@ fn sessions_are_what_they_were() {
     plain(&claim, &format!("02 {fields} {details}"));
     let taken = claim.details.taken.get_or_insert_default();
     (taken.locks, taken.leased) = (vec![(LockKind::Posix, LockRange { start: 3, end: 4 }, false)], 5);
-    plain(&claim, &format!("03 {fields} 00000001 00 0000000000000003 0000000000000004 00 0005 {details}"));
+    let taken = "00000001 00 0000000000000003 0000000000000004 00 0005";
+    plain(&claim, &format!("03 {fields} {taken} {details}"));
+    claim.details.own_end = Some(9);
+    plain(&claim, &format!("04 {fields} 0000000000000009 01 {taken} {details}"));
+    claim.details.taken = None;
+    plain(&claim, &format!("04 {fields} 0000000000000009 00 {details}"));
     plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
     let names = vec![(InodeId(5), cairn_proto::name::Name::new(b"ab".to_vec()).unwrap())];
     plain(&records::FormerNames { was_used: true, names }, "01 01 01 0000000000000005 02 6162");

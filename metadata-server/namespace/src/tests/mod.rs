@@ -20,6 +20,7 @@ mod exactly_once;
 mod extreme_messages;
 mod extreme_values;
 mod flags;
+mod flushes;
 mod folder_pools;
 mod garbage;
 mod golden_keys;

@@ -256,6 +256,8 @@ impl Model {
             }
             Mutation::Accessed { accesses } => self.accessed(time, accesses),
             Mutation::AccessedStrictly { .. }
+            | Mutation::AcquireToRewrite { .. }
+            | Mutation::Flush { .. }
             | Mutation::CommitMerged { .. }
             | Mutation::CopyFromTrash { .. }
             | Mutation::CopyFromSnapshot { .. }

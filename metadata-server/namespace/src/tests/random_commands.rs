@@ -447,6 +447,7 @@ fn comparable(answer: &Answer, exact: bool) -> Answer {
             MutationResult::Done
             | MutationResult::LockRefused
             | MutationResult::Batch { .. }
+            | MutationResult::BatchUndone { .. }
             | MutationResult::InodeNumbers { .. }
             | MutationResult::Leased { .. },
         )

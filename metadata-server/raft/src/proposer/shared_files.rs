@@ -11,7 +11,9 @@ use cairn_proto::protocol::metadata::Mutation;
 /// Returns the file whose data an action commits.
 pub(super) fn committed_by(action: &Action) -> Option<InodeId> {
     match action {
-        Action::Mutate { mutation: Mutation::CommitStored { inode, .. }, .. } => Some(*inode),
+        Action::Mutate { mutation: Mutation::CommitStored { inode, .. } | Mutation::Flush { inode, .. }, .. } => {
+            Some(*inode)
+        }
         _ => None,
     }
 }

@@ -66,7 +66,8 @@ fn units(mutation: &Mutation) -> usize {
         Mutation::Batch { operations } => operations.iter().map(|logged| units(&logged.mutation)).sum(),
         Mutation::Commit { extents, .. }
         | Mutation::CommitStored { extents, .. }
-        | Mutation::CommitMerged { extents, .. } => extents.len(),
+        | Mutation::CommitMerged { extents, .. }
+        | Mutation::Flush { extents, .. } => extents.len(),
         Mutation::CopyRange { length, .. } | Mutation::CopyFromTrash { length, .. } => {
             (length / COPIED_EXTENT_BYTES).min(MAX_EXTENTS_PER_MESSAGE as u64) as usize
         }

@@ -27,7 +27,9 @@ impl DefragProgress {
     pub(crate) fn count_commits(&self, mutation: &Mutation) {
         match mutation {
             Mutation::Batch { operations } => operations.iter().for_each(|logged| self.count_commits(&logged.mutation)),
-            Mutation::CommitStored { extents, .. } | Mutation::CommitMerged { extents, .. } => {
+            Mutation::CommitStored { extents, .. }
+            | Mutation::CommitMerged { extents, .. }
+            | Mutation::Flush { extents, .. } => {
                 for new in extents.iter().filter(|new| matches!(new.extent.content, ExtentContent::Block(_))) {
                     self.committed.fetch_add(new.extent.length, Ordering::Relaxed);
                 }

@@ -117,3 +117,30 @@ fn a_turn_with_local_locks_is_not_wasted_if_one_client_waits() {
         assert_eq!(table.is_contended(X, ms(5)), is_contended, "{locking_turns} turns with locks, alone: {is_alone}");
     }
 }
+
+#[test]
+fn a_rewrite_ignores_contention_but_lets_acknowledgments_and_parked_readers_go_first() {
+    let mut table = table();
+    for _ in 0..5 {
+        let reader = begin(&mut table, B, &[shows(X, A)], 0);
+        table.keep_place(reader);
+        table.released(A, X, ms(0));
+        answer_backwards(&mut table, A, 0);
+        assert!(!table.is_next(A, None, X, None), "the reader has not repeated its request");
+        table.abandon(reader);
+        assert!(table.is_next(A, None, X, None));
+    }
+    let rewrite = table.begin(A);
+    table.wait_for_turn(rewrite);
+    assert!(!table.may_take_exclusive(rewrite, X, ms(0)) && !table.may_take_turn(rewrite, X, None, ms(0)));
+    table.need(rewrite, &[changes(X)], ms(0));
+    assert!(table.is_next(A, Some(rewrite), X, None), "neither contention nor its own fence is in its way");
+    table.finish(rewrite, &[], ms(0));
+
+    let reader = begin(&mut table, B, &[shows(X, A)], 0);
+    table.released(A, X, ms(0));
+    table.abandon(reader);
+    assert!(!table.is_next(A, None, X, None), "the recall has not been acknowledged");
+    answer_backwards(&mut table, A, 0);
+    assert!(table.is_next(A, None, X, None));
+}

@@ -160,7 +160,9 @@ pub(super) fn limit_reply(
     reply: &mut MetadataReply,
 ) -> Result<(), ServiceError> {
     let Admission { grant, session, denied } = admission;
-    if let MetadataReply::Mutated { result: Ok(MutationResult::Batch { refused, .. }), .. } = reply {
+    if let MetadataReply::Mutated { result: Ok(result), .. } = reply
+        && let MutationResult::Batch { refused, .. } | MutationResult::BatchUndone { refused } = result
+    {
         for (_, error) in refused.iter_mut().filter(|(number, _)| denied.binary_search(number).is_ok()) {
             *error = FsError::AccessDenied;
         }

@@ -12,7 +12,9 @@ use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::inspection::InspectRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
-use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode};
+use cairn_proto::protocol::metadata::{
+    AttributeChanges, MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Placement, Query, RenameMode,
+};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
 use cairn_proto::protocol::restores::RestoreRequest;
 use cairn_proto::protocol::trash::TrashRequest;
@@ -182,9 +184,9 @@ impl Check<'_> {
                 self.create(parent, &NewNode::File, mode, [uid, gid])
             }
             Mutation::Open { inode, mode: OpenMode::Read, .. } => self.require(inode, Need::Read).map(drop),
-            Mutation::Open { inode, mode: OpenMode::Write, .. } | Mutation::AcquireExclusive { inode } => {
-                self.change(inode, Need::Write)
-            }
+            Mutation::Open { inode, mode: OpenMode::Write, .. }
+            | Mutation::AcquireExclusive { inode }
+            | Mutation::AcquireToRewrite { inode } => self.change(inode, Need::Write),
             Mutation::CommitMerged { inode, replaces: Some(_), clear_suid_sgid, .. } => {
                 // The outcome tells the sender whether it has guessed the contents.
                 let mut source = *inode;
@@ -212,14 +214,12 @@ impl Check<'_> {
                 }
                 self.change(inode, Need::Write)
             }
-            Mutation::SetAttributes { inode, changes } => {
-                self.ensure_writable()?;
-                if let Some(attributes) = self.require(inode, need_to_change(changes))? {
-                    *changes = limit_changes(&self.grant, &attributes, *changes).map_err(|id| {
-                        Refusal::Forbidden(format!("this certificate is not authorized to act as user or group {id}"))
-                    })?;
+            Mutation::SetAttributes { inode, changes } => self.change_attributes(inode, changes),
+            Mutation::Flush { inode, extents, placement, clear_suid_sgid, changes, .. } => {
+                if !extents.is_empty() || *placement == Placement::Replacement || changes.is_none() {
+                    self.write(inode, clear_suid_sgid)?;
                 }
-                Ok(())
+                changes.as_deref_mut().map_or(Ok(()), |changes| self.change_attributes(inode, changes))
             }
             Mutation::ChangeMode { inode, set, clear } => {
                 self.ensure_writable()?;
@@ -313,6 +313,16 @@ impl Check<'_> {
     fn change(&mut self, inode: &mut InodeId, need: Need) -> Result<(), Refusal> {
         self.ensure_writable()?;
         self.require(inode, need).map(drop)
+    }
+
+    fn change_attributes(&mut self, inode: &mut InodeId, changes: &mut AttributeChanges) -> Result<(), Refusal> {
+        self.ensure_writable()?;
+        if let Some(attributes) = self.require(inode, need_to_change(changes))? {
+            *changes = limit_changes(&self.grant, &attributes, *changes).map_err(|id| {
+                Refusal::Forbidden(format!("this certificate is not authorized to act as user or group {id}"))
+            })?;
+        }
+        Ok(())
     }
 
     /// Checks a change of extended attributes. As on Linux, the write permission on a sticky directory or on a special

@@ -252,12 +252,12 @@ groups:
           action: The client's log says whether the cluster is unreachable or rejects it.
 
       - alert: CairnRecallStuck
-        expr: max by (cluster) (cairn_lease_oldest_recall_seconds) > 15
+        expr: max by (cluster) (cairn_lease_oldest_recall_seconds) > 45
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: A client has not released a lease for {{ $value | humanizeDuration }}, although another client needs it.
-          action: "`cairnctl leases` shows the client that has outstanding recalls. Check its log, its machine and its network."
+          action: "`cairnctl status` names the client and the remedy, and `cairnctl leases` shows its outstanding recalls. Check its log, its machine and its network."
 
       - alert: CairnChangesLost
         # The leader counts the losses of clients that Prometheus does not scrape.

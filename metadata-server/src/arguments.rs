@@ -133,21 +133,11 @@ pub struct RunArguments {
     /// Size of the namespace database's cache [default: `cache_mib` in the configuration, or an eighth of the memory]
     #[arg(long, value_name = "MIB", value_parser = Unit::Mib.parser::<u32>(8..=1 << 22))]
     pub cache_mib: Option<u32>,
-    /// Silence after which a client loses an exclusive lease that another client needs
-    /// [default: `lease_timeout_s` in the configuration, or 10]
+    /// Silence after which a client loses its exclusive leases and its locks if another client needs one of them
+    /// [default: `lease_timeout_s` in the configuration, or 45]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
     #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
     pub lease_timeout_s: Option<u32>,
-    /// Time that a responsive client has to release an exclusive lease that another client needs
-    /// [default: `recall_timeout_s` in the configuration, or 120]
-    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
-    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
-    pub recall_timeout_s: Option<u32>,
-    /// Silence after which a client loses its locks if another client needs one of them
-    /// [default: `lock_timeout_s` in the configuration, or 30]
-    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
-    #[arg(value_parser = Unit::Seconds.parser::<u32>(ANY_U32))]
-    pub lock_timeout_s: Option<u32>,
     /// Silence after which a session expires in any case
     /// [default: `session_timeout_s` in the configuration, or 300]
     #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]

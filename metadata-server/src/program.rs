@@ -94,8 +94,6 @@ fn start() -> anyhow::Result<()> {
             config.metrics = arguments.metrics.or(config.metrics);
             config.cache_mib = arguments.cache_mib.or(config.cache_mib);
             config.lease_timeout_s = arguments.lease_timeout_s.or(config.lease_timeout_s);
-            config.recall_timeout_s = arguments.recall_timeout_s.or(config.recall_timeout_s);
-            config.lock_timeout_s = arguments.lock_timeout_s.or(config.lock_timeout_s);
             config.session_timeout_s = arguments.session_timeout_s.or(config.session_timeout_s);
             let managing_memory = idle_memory::manage(HugePages::Always);
             let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -20,8 +20,12 @@ fn a_session_must_outlive_its_leases() {
     // The leader counts a lease 2 % and 10 ms longer than the client does.
     assert_eq!(parse("session_ms=10211"), Ok((10_211, EXCLUSIVE_LEASE.as_millis())));
     assert_eq!(parse("session_ms=3071,exclusive_lease_ms=3000"), Ok((3071, 3000)));
-    for list in ["session_ms=10210", "session_ms=3070,exclusive_lease_ms=3000", "exclusive_lease_ms=30000"] {
-        assert!(matches!(parse(list), Err(TestTimeoutsError::SessionTooShort { .. })), "{list}");
+    let timings = ServiceTimings::with_test_timeouts("lease_ms=10211");
+    assert_eq!(timings.map(|timings| timings.lease_timeout().as_millis()), Ok(10_211));
+    for list in
+        ["session_ms=10210", "lease_ms=10210", "session_ms=3070,exclusive_lease_ms=3000", "exclusive_lease_ms=45000"]
+    {
+        assert!(matches!(parse(list), Err(TestTimeoutsError::TimeoutTooShort { .. })), "{list}");
     }
     assert_eq!(parse("exclusive_lease_ms=1001"), Ok((SESSION_TIMEOUT.as_millis(), 1001)));
     assert!(matches!(parse("exclusive_lease_ms=1000"), Err(TestTimeoutsError::ExclusiveLeaseTooShort { .. })));
@@ -40,7 +44,7 @@ fn malformed_lists_are_refused() {
 fn each_timeout_flag_reaches_its_setting() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     cluster.kill9("meta1");
-    for name in ["lease", "recall", "lock", "session"] {
+    for name in ["lease", "session"] {
         let mut server = Command::new("timeout");
         server.arg(BOUND.as_secs().to_string()).arg(program("cairn-meta")).arg("--config").arg(cluster.config("meta1"));
         let (status, text) = said(server.arg(format!("--{name}-timeout-s=9")).env_remove(TEST_TIMEOUTS));

@@ -230,7 +230,8 @@ fn group_timings(planted: Option<Planted>) -> GroupTimings {
 }
 
 /// Returns the production timings, but with shorter timeouts for silent sessions, idle exclusive leases and silent
-/// chunk servers. With `is_patient`, sessions and exclusive leases last as long as in production.
+/// chunk servers. With `is_patient`, sessions and exclusive leases last as long as in production. The lease timeout
+/// is always the shortest possible one, so that the absences of a run exceed it.
 pub(crate) fn service_timings(shared: Duration, is_patient: bool, defrag_delay: Duration) -> ServiceTimings {
     let (session_timeout, exclusive) = match is_patient {
         true => (SESSION_TIMEOUT, EXCLUSIVE_LEASE),
@@ -238,6 +239,7 @@ pub(crate) fn service_timings(shared: Duration, is_patient: bool, defrag_delay: 
     };
     ServiceTimings {
         session_timeout,
+        lease_timeout: exclusive,
         leases: LeaseRules { shared, exclusive, recall_timeout: shared / 3, ..LeaseRules::default() },
         table_spread: Duration::from_secs(4),
         chunk_lost: Duration::from_secs(8),

@@ -119,10 +119,6 @@ impl Observer {
                 }
                 *session
             }
-            Action::RevokeLeases { session, .. } => {
-                self.workload.revoked(*session, false);
-                *session
-            }
             Action::ResumeSession { session, .. } => *session,
             Action::Mutate { stamp, mutation, .. } => {
                 for single in singles(mutation) {

@@ -78,8 +78,8 @@ pub(crate) fn run(options: Options) -> Report {
     let shared = Duration::from_secs(if world_seed.is_multiple_of(2) && !is_flawless { 3 } else { 1 });
     let mut timings = service_timings(shared, is_patient, defrag_delay);
     if matches!(story, Story::ContestedFiles | Story::FileLocks) && !is_patient && !world_seed.is_multiple_of(3) {
-        // The locks expire first, and only a long absence ends the session too.
-        (timings.lock_timeout, timings.session_timeout) = (timings.session_timeout, Duration::from_secs(10));
+        // The leases and locks expire first, and only a long absence ends the session too.
+        timings.session_timeout = Duration::from_secs(10);
     }
     let mut world = World::new(layout, world_seed, options.planted, options.tell, folder.path(), &timings);
     if is_flawless {

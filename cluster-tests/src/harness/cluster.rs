@@ -43,7 +43,8 @@ pub struct Shape {
     pub disk_mib: Option<u32>,
     /// Where servers listen, if mounts of other machines are to reach them.
     pub address: Option<Ipv4Addr>,
-    /// The value of `CAIRN_TEST_TIMEOUTS` for every start of a metadata server.
+    /// The value of `CAIRN_TEST_TIMEOUTS` for every start of a metadata server. By default, the lease timeout is just
+    /// longer than an exclusive lease, so that tests wait little for a silent client.
     pub timeouts: Option<&'static str>,
     /// Whether the partition table has its real size below the release tier too.
     pub full_table: bool,
@@ -64,7 +65,7 @@ impl Shape {
             power_loss: false,
             disk_mib: None,
             address: None,
-            timeouts: None,
+            timeouts: Some("lease_ms=10500"),
             full_table: false,
             trash: false,
         }

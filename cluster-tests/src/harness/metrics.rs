@@ -46,7 +46,7 @@ impl DevCluster {
         }
     }
 
-    /// Counts the evictions, revocations and forbidden waits so far. A deadlock between clients causes one of them.
+    /// Counts the evictions, the clients whose leases were taken away, and the forbidden waits so far.
     pub fn lease_incidents(&self) -> f64 {
         let counters = ["lease_evictions", "lease_revocations", "lease_forbidden_waits"];
         let on_server = |server: String| counters.map(|name| self.counter(&server, &format!("cairn_{name}_total"), ""));

@@ -48,9 +48,9 @@ fn the_printed_command_starts_repair_and_servers_that_return_bring_their_blocks_
     assert!(until_it_says(&cluster, &["workers"], &["LAST RUN", "assign repairs to chunk servers"]));
     let workers: Vec<Value> = serde_json::from_str(&cluster.administer(&["workers", "--json"])).expect("JSON");
     let worker = |name: &str| workers.iter().find(|worker| worker["name"] == name).expect("the worker is listed");
-    // The placement worker has created the partition table, and no client has been evicted.
+    // The placement worker has created the partition table, and the expiry of sessions has had no error.
     assert!(worker("placement")["last_run"]["duration_us"].is_u64(), "{workers:?}");
-    assert!(worker("session-eviction")["runs"] == 0 && worker("session-eviction")["state"] == "waiting", "{workers:?}");
+    assert!(worker("session-expiry")["errors"] == 0, "{workers:?}");
 
     cluster.kill9_all(&["chunk1", "chunk2"].map(str::to_owned));
     let status = status_when(&cluster, "a scheduled repair", |status| {

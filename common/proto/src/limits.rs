@@ -52,12 +52,10 @@ pub const MAX_REPLICAS: u8 = 8;
 /// By default, a session expires when its client has been silent for this long. The session's locks and open files are
 /// then released.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(300);
-/// By default, a client that has been silent for this long loses its space reservation. Its locks expire as soon as
-/// another client needs one of them. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client
-/// could still write after its locks have expired.
-pub const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// By default, a client that still renews its session has this long to release a recalled exclusive lease.
-pub const RECALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// By default, a client that has been silent for this long loses its space reservation. Its exclusive leases and its
+/// locks expire together as soon as another client needs one of them. The leader always waits until
+/// [`EXCLUSIVE_LEASE`] has run out, because the client could otherwise still write.
+pub const LEASE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a keep-alive keeps shared leases valid. The period starts when the client sends the keep-alive. Kernel
@@ -73,10 +71,10 @@ pub const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub const TURN: Duration = Duration::from_millis(20);
 /// The length of a turn if only one writer is waiting. A change of turns takes about three commits.
 pub const LONG_TURN: Duration = Duration::from_millis(80);
-/// How long a client may use its exclusive leases after it sent its last renewal. The leader revokes a lease only after
-/// it has not renewed the lease for at least this long.
+/// How long a client may use its exclusive leases after it sent its last renewal. The leader takes them away only
+/// after it has not renewed them for at least this long.
 pub const EXCLUSIVE_LEASE: Duration = Duration::from_secs(10);
-const _: () = assert!(LOCK_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(), "sessions must outlive their leases");
+const _: () = assert!(LEASE_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(), "sessions must outlive their leases");
 /// The maximum number of inodes in one lease message.
 pub const MAX_LEASES_PER_MESSAGE: usize = 4096;
 /// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.

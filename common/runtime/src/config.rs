@@ -66,15 +66,9 @@ pub struct NodeConfig {
     /// `cairn-meta`: the maximum amount of Raft log that the leader retains for a member that is behind, in MiB.
     #[serde(default, deserialize_with = "unit::read_mib", skip_serializing_if = "Option::is_none")]
     pub retained_log_mib: Option<u32>,
-    /// `cairn-meta`: the seconds of silence after which a client loses an exclusive lease that another client needs.
+    /// `cairn-meta`: the seconds of silence after which a client loses its leases and locks if another needs one.
     #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub lease_timeout_s: Option<u32>,
-    /// `cairn-meta`: the seconds that a responsive client has to release an exclusive lease that another client needs.
-    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
-    pub recall_timeout_s: Option<u32>,
-    /// `cairn-meta`: the seconds of silence after which a client loses its locks if another client needs one of them.
-    #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
-    pub lock_timeout_s: Option<u32>,
     /// `cairn-meta`: the seconds of silence after which a session expires in any case.
     #[serde(default, deserialize_with = "unit::read_seconds", skip_serializing_if = "Option::is_none")]
     pub session_timeout_s: Option<u32>,
@@ -207,8 +201,13 @@ pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
 
 /// Like [`load`], but takes the content of the file as `text`.
 pub fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
-    let mut config: NodeConfig = toml::from_str(text)
-        .map_err(|error| ConfigError::Form { file: file.to_path_buf(), reason: error.to_string().trim_end().into() })?;
+    let mut config: NodeConfig = toml::from_str(text).map_err(|error: toml::de::Error| {
+        let (file, is_named) = (file.to_path_buf(), |key: &&str| error.message().contains(*key));
+        match ["recall_timeout_s", "lock_timeout_s"].into_iter().find(is_named) {
+            Some(key) => ConfigError::Value { file, key, reason: "is replaced by `lease_timeout_s`; remove it".into() },
+            None => ConfigError::Form { file, reason: error.to_string().trim_end().into() },
+        }
+    })?;
     let directory = file.parent().unwrap_or(Path::new(""));
     let identity = &mut config.identity;
     let own = [("ca", &mut identity.ca), ("certificate", &mut identity.certificate), ("key", &mut identity.key)];

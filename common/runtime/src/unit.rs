@@ -120,7 +120,11 @@ mod tests {
         let plain = read("cache_mib = 1024\nsession_timeout_s = 600\ncapacity_bytes = 10000000000").unwrap();
         assert_eq!(read("cache_mib = '1G'\nsession_timeout_s = '10 min'\ncapacity_bytes = '10GB'"), Ok(plain));
         assert_eq!(read("trash_keep_s = '1 day'").unwrap().trash_keep_s, Some(86_400));
-        for wrong in ["cache_mib = -1", "cache_mib = '1 day'", "lock_timeout_s = 4294967296"] {
+        for removed in ["recall_timeout_s", "lock_timeout_s"] {
+            let error = read(&format!("{removed} = 30")).unwrap_err();
+            assert!(error.contains(&format!("`{removed}` is replaced by `lease_timeout_s`")), "{error}");
+        }
+        for wrong in ["cache_mib = -1", "cache_mib = '1 day'", "lease_timeout_s = 4294967296"] {
             let error = read(wrong).unwrap_err();
             assert!(error.contains("with a unit"), "{error}");
         }

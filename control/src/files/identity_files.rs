@@ -53,8 +53,6 @@ pub(crate) fn identity_config(name: &str, metadata: &[SocketAddr]) -> NodeConfig
         cache_size: None,
         cache_free: None,
         lease_timeout_s: None,
-        recall_timeout_s: None,
-        lock_timeout_s: None,
         session_timeout_s: None,
         failure_domain: None,
         disks: Vec::new(),

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::admin::{AdminClient, POLL_INTERVAL, Request};
 use crate::error::ControlError;
 
-/// How long a request is repeated after its first failure.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request is repeated after its first failure. A snapshot must be able to wait for a silent client's leases.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const LIST: &str = "list snapshots";
 
 /// The leader to which a command sends its requests.
@@ -130,7 +130,7 @@ mod tests {
         for (errors, attempts, succeeds) in [
             (vec![busy.clone(), ServiceError::NotLeader { leader: None }], 3, true),
             (vec![ServiceError::Invalid { reason: "it exists".into() }], 1, false),
-            (vec![busy; 100], 31, false),
+            (vec![busy; 100], 61, false),
         ] {
             let leader = leader(errors);
             let outcome = Leader::find(&client_of(1, leader.clone())).await.unwrap().request("test", &request).await;

@@ -32,7 +32,6 @@ use super::replication::replica_count::ReplicaCount;
 use super::sessions::expiry::SessionExpiry;
 use super::sessions::outage_watch::OutageWatch;
 use super::sessions::reserve_budget::ReserveBudget;
-use super::sessions::revocation::LeaseRevocation;
 use super::snapshots::release::HistoryRelease;
 use super::snapshots::schedule::Scheduler;
 use super::snapshots::watch::WatchCleanup;
@@ -100,8 +99,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> ! {
     let term = Term { context: context.clone(), leader };
     let runner = Runner::new(&term, &*context.clock, &term.leader.workers)
         .with(SessionExpiry::new(context))
-        .with(LeaseRevocation::default())
-        .with(OutageWatch::default())
+        .with(OutageWatch)
         .with(MaintenanceWatch)
         .with(Placement::default())
         .with(ReserveBudget::default())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_proto::limits::{EXCLUSIVE_LEASE, LOCK_TIMEOUT, RECALL_TIMEOUT, SESSION_TIMEOUT};
+use cairn_proto::limits::{EXCLUSIVE_LEASE, LEASE_TIMEOUT, SESSION_TIMEOUT};
 use cairn_runtime::config::NodeConfig;
 
 use super::options::ServiceTimings;
@@ -27,29 +27,19 @@ impl ServiceTimings {
     /// Returns the default timings with the timeouts of a configuration.
     ///
     /// # Errors
-    /// If a timeout is outside of its range, which depends on the other timeouts.
+    /// If a timeout is outside of its range, which may depend on the other timeout.
     pub fn configured(config: &NodeConfig) -> Result<Self, TimeoutError> {
-        Self::with_seconds([
-            config.lease_timeout_s,
-            config.recall_timeout_s,
-            config.lock_timeout_s,
-            config.session_timeout_s,
-        ])
+        Self::with_seconds([config.lease_timeout_s, config.session_timeout_s])
     }
 
-    fn with_seconds([lease, recall, lock, session]: [Option<u32>; 4]) -> Result<Self, TimeoutError> {
-        let lease =
-            checked("lease", lease, EXCLUSIVE_LEASE, (EXCLUSIVE_LEASE, "clients use an exclusive lease that long"))?;
-        let recall = checked("recall", recall, RECALL_TIMEOUT, (lease, "it cannot be shorter than the lease timeout"))?;
-        let above_lease = lease + Duration::from_secs(1);
-        let lock = checked("lock", lock, LOCK_TIMEOUT, (above_lease, "it must be longer than the lease timeout"))?;
-        let session =
-            checked("session", session, SESSION_TIMEOUT, (lock, "it cannot be shorter than the lock timeout"))?;
-        let mut timings = Self { session_timeout: session, lock_timeout: lock, ..Self::default() };
+    fn with_seconds([lease, session]: [Option<u32>; 2]) -> Result<Self, TimeoutError> {
         // Only the leader's timeout grows. The leases themselves keep their duration, so a new leader knows when those
         // of its predecessor have run out, even if the two servers are configured differently.
-        (timings.leases.grace, timings.leases.release) = (lease - EXCLUSIVE_LEASE, recall);
-        Ok(timings)
+        let least = (EXCLUSIVE_LEASE, "clients use an exclusive lease that long");
+        let lease_timeout = checked("lease", lease, LEASE_TIMEOUT, least)?;
+        let least = (lease_timeout, "it cannot be shorter than the lease timeout");
+        let session_timeout = checked("session", session, SESSION_TIMEOUT, least)?;
+        Ok(Self { lease_timeout, session_timeout, ..Self::default() })
     }
 }
 
@@ -70,33 +60,26 @@ fn checked(
 mod tests {
     use super::*;
 
-    fn seconds(settings: [Option<u32>; 4]) -> Result<[u64; 4], &'static str> {
+    fn seconds(settings: [Option<u32>; 2]) -> Result<[u64; 2], &'static str> {
         let timings = ServiceTimings::with_seconds(settings).map_err(|error| error.name)?;
         assert_eq!(timings.leases.exclusive, EXCLUSIVE_LEASE);
-        let lease = timings.leases.exclusive + timings.leases.grace;
-        Ok([lease, timings.leases.release, timings.lock_timeout(), timings.session_timeout].map(|time| time.as_secs()))
+        Ok([timings.lease_timeout(), timings.session_timeout].map(|time| time.as_secs()))
     }
 
     #[test]
     fn each_timeout_has_a_default_and_a_range() {
-        assert_eq!(seconds([None; 4]), Ok([10, 120, 30, 300]));
-        for valid in [[10, 10, 11, 11], [60, 60, 61, 604_800]] {
+        assert_eq!(seconds([None; 2]), Ok([45, 300]));
+        for valid in [[10, 10], [60, 604_800]] {
             assert_eq!(seconds(valid.map(Some)), Ok(valid.map(u64::from)));
         }
-        for (invalid, name) in [
-            ([9, 10, 11, 11], "lease"),
-            ([11, 10, 12, 12], "recall"),
-            ([10, 10, 10, 11], "lock"),
-            ([10, 10, 12, 11], "session"),
-            ([10, 10, 11, 604_801], "session"),
-        ] {
+        for (invalid, name) in [([9, 11], "lease"), ([12, 11], "session"), ([10, 604_801], "session")] {
             assert_eq!(seconds(invalid.map(Some)), Err(name));
         }
     }
 
     #[test]
     fn the_error_names_the_setting_that_must_change() {
-        let error = ServiceTimings::with_seconds([Some(60), None, None, None]).unwrap_err().to_string();
-        assert!(error.contains("is 30 s, but must be 61 to") && error.contains("--lock-timeout-s"), "{error}");
+        let error = ServiceTimings::with_seconds([Some(600), None]).unwrap_err().to_string();
+        assert!(error.contains("is 300 s, but must be 600 to") && error.contains("--session-timeout-s"), "{error}");
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_proto::ids::ClusterId;
-use cairn_proto::limits::{CHUNK_SERVER_TIMEOUT, LOCK_TIMEOUT, SESSION_TIMEOUT};
+use cairn_proto::limits::{CHUNK_SERVER_TIMEOUT, LEASE_TIMEOUT, SESSION_TIMEOUT};
 
 use crate::lease::LeaseRules;
 
@@ -29,8 +29,8 @@ pub struct ServiceOptions {
 pub struct ServiceTimings {
     /// A session expires if its client sends no request for this long.
     pub session_timeout: Duration,
-    /// See [`Self::lock_timeout`].
-    pub lock_timeout: Duration,
+    /// See [`Self::lease_timeout()`].
+    pub lease_timeout: Duration,
     /// The durations and limits of leases.
     pub leases: LeaseRules,
     /// A chunk server is shown as down if it sends no report for this long.
@@ -54,10 +54,10 @@ pub struct ServiceTimings {
 }
 
 impl ServiceTimings {
-    /// Returns the silence after which a session loses its space reservation, and its locks if another session needs one
-    /// of them.
-    pub fn lock_timeout(&self) -> Duration {
-        self.lock_timeout.min(self.session_timeout)
+    /// Returns the silence after which a session loses its space reservation, and its exclusive leases and locks if
+    /// another session needs one of them.
+    pub fn lease_timeout(&self) -> Duration {
+        self.lease_timeout.min(self.session_timeout)
     }
 }
 
@@ -65,7 +65,7 @@ impl Default for ServiceTimings {
     fn default() -> Self {
         Self {
             session_timeout: SESSION_TIMEOUT,
-            lock_timeout: LOCK_TIMEOUT,
+            lease_timeout: LEASE_TIMEOUT,
             leases: LeaseRules::default(),
             chunk_timeout: CHUNK_SERVER_TIMEOUT,
             first_table_grace: Duration::from_secs(2),

@@ -17,7 +17,7 @@ pub enum TestTimeoutsError {
     #[error("{0:?} is not of the form NAME=MILLISECONDS")]
     Malformed(String),
     /// An entry has an unknown name.
-    #[error("{0:?} is not a timeout name; the valid names are session_ms and exclusive_lease_ms")]
+    #[error("{0:?} is not a timeout name; the valid names are session_ms, lease_ms and exclusive_lease_ms")]
     UnknownName(String),
     /// The exclusive lease duration is too short. It must exceed the shared lease duration, because an exclusive lease
     /// includes a shared lease.
@@ -28,11 +28,11 @@ pub enum TestTimeoutsError {
         /// The duration of shared leases.
         shared: Duration,
     },
-    /// The session timeout is too short, so a client could still use a lease after its session has ended.
-    #[error("the session timeout ({session:?}) must be longer than the exclusive lease with its margin ({lease:?})")]
-    SessionTooShort {
-        /// The session timeout.
-        session: Duration,
+    /// The lease timeout or the session timeout is too short, so a client could still use a lease at its end.
+    #[error("the timeout ({timeout:?}) must be longer than the exclusive lease with its margin ({lease:?})")]
+    TimeoutTooShort {
+        /// The shorter of the two timeouts.
+        timeout: Duration,
         /// The duration of exclusive leases, including the leader's safety margin.
         lease: Duration,
     },
@@ -58,19 +58,20 @@ impl ServiceTimings {
             let (name, value) = entry.split_once('=').ok_or_else(malformed)?;
             let timeout = match name {
                 "session_ms" => &mut timings.session_timeout,
+                "lease_ms" => &mut timings.lease_timeout,
                 "exclusive_lease_ms" => &mut timings.leases.exclusive,
                 _ => return Err(TestTimeoutsError::UnknownName(name.to_owned())),
             };
-            // The protocol carries both timeouts as 32-bit numbers of milliseconds.
+            // The protocol carries timeouts as 32-bit numbers of milliseconds.
             *timeout = Duration::from_millis(value.parse::<u32>().map_err(|_| malformed())?.into());
         }
         let LeaseRules { shared, exclusive, .. } = timings.leases;
         if exclusive <= shared {
             return Err(TestTimeoutsError::ExclusiveLeaseTooShort { exclusive, shared });
         }
-        let (session, lease) = (timings.lock_timeout(), LeaseRules::counted(exclusive));
-        if session <= lease {
-            return Err(TestTimeoutsError::SessionTooShort { session, lease });
+        let (timeout, lease) = (timings.lease_timeout(), LeaseRules::counted(exclusive));
+        if timeout <= lease {
+            return Err(TestTimeoutsError::TimeoutTooShort { timeout, lease });
         }
         Ok(timings)
     }

@@ -1,8 +1,7 @@
-//! The end of a recalled exclusive lease, which its holder releases or the leader revokes. In both cases, no request
-//! waits for the exclusive recalls of that lease any more. The former holder may still have the inode cached, so a
-//! mutation then waits for a shared recall, whose time is short.
+//! The end of a recalled exclusive lease. Its holder releases it, or falls silent and loses all its leases. A former
+//! holder that has released the lease may still have the inode cached, so a mutation then waits for a shared recall,
+//! whose time is short.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -10,7 +9,7 @@ use cairn_proto::limits::TURN;
 
 use super::pending_mutation::{Kind, MutationId};
 use super::recall::Recall;
-use super::table::{LeaseTable, Output};
+use super::table::LeaseTable;
 
 impl LeaseTable {
     /// Returns whether the session's exclusive lease on the inode is being recalled.
@@ -25,7 +24,7 @@ impl LeaseTable {
                 self.is_wasted_turn(session, inode, now).unwrap_or_else(|| self.is_wasted(session, inode, now));
             self.contention.lease_ended(inode, is_wasted, now, &self.rules);
         }
-        self.end_lease(session, inode, Kind::Released, now);
+        self.end_lease(session, inode, now);
     }
 
     /// Returns whether an exclusive lease that ends with an ordinary recall has been too short to pay for it. The leader
@@ -41,12 +40,12 @@ impl LeaseTable {
         })
     }
 
-    fn end_lease(&mut self, session: SessionId, inode: InodeId, kind: Kind, now: Duration) {
+    fn end_lease(&mut self, session: SessionId, inode: InodeId, now: Duration) {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         let exclusive = known.recalls.of_inode(inode).filter(|(_, recall)| recall.kind() == Kind::Exclusive);
         let tickets: Vec<u64> = exclusive.map(|(ticket, _)| ticket).collect();
         let ended: Vec<_> =
-            tickets.into_iter().map(|ticket| (ticket, known.recalls.change_kind(ticket, kind))).collect();
+            tickets.into_iter().map(|ticket| (ticket, known.recalls.change_kind(ticket, Kind::Released))).collect();
         if !ended.is_empty() {
             self.holders.change(session, inode, |holding| holding.leased = true);
         }
@@ -56,68 +55,30 @@ impl LeaseTable {
         }
     }
 
-    /// Decides about a session for which the table has returned [`Output::Evict`]. Returns at most `limit` inodes whose
-    /// exclusive leases requests are waiting for. The result is empty if the leases have been renewed or released in
-    /// the meantime, or if an outage has given the session more time. Otherwise the session's exclusive leases are not
-    /// renewed until [`Self::revoked`] is called.
-    pub fn begin_revocation(&mut self, session: SessionId, limit: usize, now: Duration) -> Vec<InodeId> {
-        let Some(known) = self.sessions.get_mut(&session) else { return Vec::new() };
-        let disputed = || known.recalls.of_kind(Kind::Exclusive).filter(|(_, recall)| !recall.waiters.is_empty());
-        let mut inodes = BTreeSet::new();
-        if now >= known.revocable_from(&self.rules, self.outages) {
-            inodes.extend(disputed().take(limit).filter_map(|(ticket, _)| known.recalls.inode(ticket)));
-        } else {
-            self.outputs.extend(disputed().flat_map(|(_, recall)| &recall.waiters).map(|id| Output::Wake(*id)));
+    /// Returns the recalls of the session's exclusive leases for which a request waits, the oldest first.
+    fn disputed(&self, session: SessionId) -> impl Iterator<Item = &Recall> {
+        let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_kind(Kind::Exclusive));
+        recalls.map(|(_, recall)| recall).filter(|recall| !recall.waiters.is_empty())
+    }
+
+    /// Returns the sender of each request that waits for an exclusive lease of the session.
+    pub fn waiting_for(&self, session: SessionId) -> impl Iterator<Item = SessionId> {
+        self.disputed(session).flat_map(|recall| &recall.waiters).filter_map(|id| Some(self.pending.get(id)?.sender))
+    }
+
+    /// If requests wait for exclusive leases of the session, returns the time at which the first of them was recalled.
+    pub fn blocking_since(&self, session: SessionId) -> Option<Duration> {
+        self.disputed(session).next().map(|recall| recall.issued)
+    }
+
+    /// Stops renewing the leases of a silent session, and returns true, unless its client may still use one of them. The
+    /// exclusive leases do not count if the client `is_replaced` by a newer process.
+    pub fn begin_expiry(&mut self, session: SessionId, is_replaced: bool, now: Duration) -> bool {
+        if self.expiry(session).is_some_and(|until| now < until.shared || (now < until.exclusive && !is_replaced)) {
+            return false;
         }
-        (known.lapsed, known.revoking) = (!inodes.is_empty(), !inodes.is_empty());
-        inodes.into_iter().collect()
-    }
-
-    /// Returns whether a revocation has begun for the session. That is no longer so if the session has expired since.
-    pub fn is_revoking(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|known| known.revoking)
-    }
-
-    /// Records that the replicated state has replaced these exclusive leases with claims. Their recalls stay
-    /// outstanding for the holder. The caller must repeat [`Self::begin_revocation`] until that function returns
-    /// nothing.
-    pub fn revoked(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
-        inodes.iter().for_each(|inode| self.end_lease(session, *inode, Kind::Revoked, now));
-        if let Some(known) = self.sessions.get_mut(&session) {
-            known.revoking = false;
-        }
-    }
-
-    /// Returns whether the session has been asked to release a claim, and has not responded yet.
-    pub fn is_recalling_claims(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|known| known.recalls.oldest(Kind::Revoked).is_some())
-    }
-
-    /// Asks the session to release its claims on these inodes. No request waits for the responses.
-    pub fn recall_claims(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
-        for inode in inodes {
-            let is_recalled = self.has_recall(session, *inode, Kind::Revoked);
-            let Some(known) = self.sessions.get_mut(&session).filter(|_| !is_recalled) else { continue };
-            known.recalls.insert(
-                *inode,
-                self.next_ticket,
-                Recall::new(Kind::Revoked, false, now, self.outages.storing),
-            );
-            self.next_ticket += 1;
-            self.holders.change(session, *inode, |holding| holding.recalls += 1);
-            self.outputs.insert(Output::Notify(session));
-        }
-    }
-
-    /// Records a time in which no client could renew its leases, because the leader had no quorum or did not run.
-    pub fn extend_all_deadlines(&mut self, outage: Duration) {
-        self.outages.renewing += outage;
-        self.extend_recall_deadlines(outage);
-    }
-
-    /// Records a time in which clients could not store their buffered changes.
-    pub fn extend_recall_deadlines(&mut self, outage: Duration) {
-        self.outages.storing += outage;
+        self.begin_ending(session);
+        true
     }
 
     /// If a request waits for another session's exclusive lease, returns the time at which that lease was recalled.

@@ -50,7 +50,7 @@ impl LeaseTable {
         self.recall_without_waiting(&inodes.iter().copied().map(need).collect::<Vec<_>>(), now);
     }
 
-    /// Issues the recalls for `needs`. No request waits for them, so they never lead to a revocation or an eviction.
+    /// Issues the recalls for `needs`. No request waits for them, so they never lead to an expiry.
     pub fn recall_without_waiting(&mut self, needs: &[Need], now: Duration) {
         let id = self.begin_without_session();
         self.need(id, needs, now);
@@ -106,7 +106,7 @@ impl LeaseTable {
             need.exclusive.into_iter().filter(|holder| *holder != change.sender).collect();
         if need.change {
             let is_recalled =
-                |session| self.recalls_of(session, need.inode).any(|(_, recall)| !recall.kind().has_ended());
+                |session| self.recalls_of(session, need.inode).any(|(_, recall)| recall.kind() != Kind::Released);
             let known = self.holders.on(need.inode);
             let matters =
                 known.filter(|(session, on)| on.leased || (on.open && need.last_name) || is_recalled(*session));
@@ -189,7 +189,7 @@ impl LeaseTable {
                     drop(earlier);
                     let ticket = self.next_ticket;
                     self.next_ticket += 1;
-                    let recall = Recall::new(kind, need.last_name, now, self.outages.storing).within(scope, allowed);
+                    let recall = Recall::new(kind, need.last_name, now).within(scope, allowed);
                     known.recalls.insert(need.inode, ticket, recall);
                     self.holders.change(session, need.inode, |holding| {
                         (holding.leased, holding.open) = (false, false);
@@ -238,18 +238,8 @@ impl LeaseTable {
     /// Returns None if the recall no longer needs a response. Otherwise returns `Some` with the deadline for the
     /// response, if a deadline is known.
     fn limit(&mut self, session: SessionId, ticket: u64, now: Duration) -> Option<Option<Duration>> {
-        let known = self.sessions.get_mut(&session)?;
-        let recall = known.recalls.get(ticket)?;
-        if recall.kind() == Kind::Exclusive {
-            if known.lapsed {
-                return Some(None);
-            }
-            let revocable = known.revocable_from(&self.rules, self.outages);
-            if now < revocable {
-                return Some(Some(revocable));
-            }
-            known.lapsed = true;
-            self.outputs.insert(Output::Evict(session));
+        let known = self.sessions.get(&session)?;
+        if known.recalls.get(ticket)?.kind() == Kind::Exclusive {
             return Some(None);
         }
         if now < known.expiry {

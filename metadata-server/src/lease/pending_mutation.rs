@@ -41,7 +41,7 @@ pub enum Readiness {
         keep_open: Vec<SessionId>,
     },
     /// The caller must poll again when it receives `Output::Wake`. If `until` is set, the caller must also poll at that
-    /// time.
+    /// time. The wait for an exclusive lease has no limit.
     Wait {
         /// The time of the next poll, on the leader's clock.
         until: Option<Duration>,
@@ -57,17 +57,10 @@ pub(super) enum Kind {
     Exclusive,
     /// The session has released the exclusive lease, and only the acknowledgment is missing.
     Released,
-    /// The exclusive lease has become a claim, which the session must release like the lease.
-    Revoked,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 4] = [Self::Shared, Self::Exclusive, Self::Released, Self::Revoked];
-
-    /// Returns whether the exclusive lease that was recalled no longer exists.
-    pub(super) fn has_ended(self) -> bool {
-        matches!(self, Self::Released | Self::Revoked)
-    }
+    pub(super) const ALL: [Self; 3] = [Self::Shared, Self::Exclusive, Self::Released];
 }
 
 /// A mutation that has begun and has not finished.

@@ -19,8 +19,6 @@ pub(super) struct Recall {
     pub(super) scope: RecallScope,
     pub(super) options: RecallOptions,
     pub(super) issued: Duration,
-    /// The value of `Outages::storing` when the recall was issued.
-    pub(super) outages_before: Duration,
     /// The time at which the recall was last sent to the client.
     handed_out: Option<Duration>,
     /// The mutations that wait for the acknowledgment.
@@ -28,9 +26,9 @@ pub(super) struct Recall {
 }
 
 impl Recall {
-    pub(super) fn new(kind: Kind, last_name: bool, issued: Duration, outages_before: Duration) -> Self {
+    pub(super) fn new(kind: Kind, last_name: bool, issued: Duration) -> Self {
         let (scope, options) = (RecallScope::Everything, RecallOptions::default());
-        Self { kind, last_name, scope, options, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
+        Self { kind, last_name, scope, options, issued, handed_out: None, waiters: BTreeSet::new() }
     }
 
     pub(super) fn within(self, scope: RecallScope, options: RecallOptions) -> Self {
@@ -151,11 +149,10 @@ impl Recalls {
         let mut events = Vec::with_capacity(tickets.len());
         for ticket in tickets {
             let Some((inode, recall)) = self.remove(ticket) else { continue };
-            let exclusive = matches!(recall.kind, Kind::Exclusive | Kind::Revoked);
             events.push(LeaseRecall {
                 inode,
                 ticket,
-                exclusive,
+                exclusive: recall.kind == Kind::Exclusive,
                 last_name: recall.last_name,
                 scope: recall.scope.clone(),
                 options: recall.options,

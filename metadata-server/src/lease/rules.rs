@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_proto::limits::{EXCLUSIVE_LEASE, RECALL_TIMEOUT, SHARED_LEASE};
+use cairn_proto::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
 use cairn_proto::tunables::tunables;
 
 /// The durations and limits of leases.
@@ -12,10 +12,6 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// The further time for which the leader waits before it revokes an exclusive lease that has run out.
-    pub grace: Duration,
-    /// The time that a client which still sends keep-alives has to release a recalled exclusive lease.
-    pub release: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
     /// leases. The leases then expire even though the client still sends keep-alives.
     pub recall_timeout: Duration,
@@ -36,8 +32,6 @@ impl Default for LeaseRules {
         Self {
             shared: SHARED_LEASE,
             exclusive: EXCLUSIVE_LEASE,
-            grace: Duration::ZERO,
-            release: RECALL_TIMEOUT,
             recall_timeout: SHARED_LEASE / 3,
             redeliver: SHARED_LEASE / 4,
             hot_recalls: 4,

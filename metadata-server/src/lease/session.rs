@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use cairn_proto::ids::LeaseGeneration;
 
-use super::pending_mutation::Kind;
 use super::recall::Recalls;
 use super::rules::LeaseRules;
 
@@ -12,15 +11,6 @@ use super::rules::LeaseRules;
 /// term.
 const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
-
-/// The total time for which the servers could not serve clients during this term. It does not count against a client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Outages {
-    /// The time for which clients could not renew their leases.
-    pub(super) renewing: Duration,
-    /// The time for which clients could not store their changes, which includes `renewing`.
-    pub(super) storing: Duration,
-}
 
 /// The lease state of a session that exists in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -34,14 +24,8 @@ pub(super) struct Session {
     pub(super) expiry: Duration,
     /// The time after which the client uses no exclusive lease.
     pub(super) exclusive_expiry: Duration,
-    /// The value of `Outages::renewing` when the exclusive leases were last renewed.
-    outages_before: Duration,
     /// The session is being ended, so no lease is renewed or granted to it.
     pub(super) is_ending: bool,
-    /// The caller has been told that the exclusive leases have run out under a recall.
-    pub(super) lapsed: bool,
-    /// The caller has decided to revoke exclusive leases, and the replicated state may not show that yet.
-    pub(super) revoking: bool,
     /// The sequence number of the last request with which the session returned leases.
     pub(super) returned: u64,
     /// The client has declared that it has no open file and uses no lease.
@@ -54,16 +38,13 @@ pub(super) struct Session {
 impl Session {
     /// Creates the state of a session. `checked_in` is true if the session is known to hold no leases from an earlier
     /// leader. Otherwise the session may hold such leases until `expiry`.
-    pub(super) fn new(checked_in: bool, rules: &LeaseRules, outages: Outages, now: Duration) -> Self {
+    pub(super) fn new(checked_in: bool, rules: &LeaseRules, now: Duration) -> Self {
         Self {
             count: 1,
             checked_in,
             expiry: now + LeaseRules::counted(rules.shared),
             exclusive_expiry: now + LeaseRules::counted(rules.exclusive),
-            outages_before: outages.renewing,
             is_ending: false,
-            lapsed: false,
-            revoking: false,
             returned: 0,
             is_idle: false,
             number: 0,
@@ -95,27 +76,10 @@ impl Session {
         !self.is_ending && !self.is_idle && self.count < COUNT_MAX
     }
 
-    /// Returns the time from which the session's recalled exclusive leases may be taken away.
-    pub(super) fn revocable_from(&self, rules: &LeaseRules, outages: Outages) -> Duration {
-        self.exclusive_expiry + rules.grace + (outages.renewing - self.outages_before)
-    }
-
-    /// Renews shared and exclusive leases for a keep-alive that arrived at `received`. Returns how long the client may
-    /// use exclusive leases, measured from the time at which the keep-alive was sent.
-    pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules, outages: Outages) -> Duration {
+    /// Renews shared and exclusive leases for a keep-alive that arrived at `received`.
+    pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // The exclusive leases must have run out when the time for the oldest recall is over.
-        let left = self.recalls.oldest(Kind::Exclusive).map(|oldest| {
-            let end = oldest.issued + rules.release + (outages.storing - oldest.outages_before);
-            end.saturating_sub(received + rules.grace)
-        });
-        let exclusive = left.map_or(rules.exclusive, |left| left.min(rules.exclusive));
-        if self.revoking || exclusive.is_zero() {
-            return Duration::ZERO;
-        }
-        self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(exclusive));
-        self.outages_before = outages.renewing;
-        exclusive
+        self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(rules.exclusive));
     }
 }

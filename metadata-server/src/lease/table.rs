@@ -24,7 +24,7 @@ use super::holders::Holders;
 use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::recall::Recall;
 use super::rules::LeaseRules;
-use super::session::{Outages, Session};
+use super::session::Session;
 
 /// An action that the caller must take. See [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,9 +34,6 @@ pub enum Output {
     Notify(SessionId),
     /// The task that handles this mutation must call [`LeaseTable::poll`] again.
     Wake(MutationId),
-    /// The session's exclusive leases have run out while a request waits for one of them. The caller must revoke the
-    /// disputed leases (see [`LeaseTable::begin_revocation`]) or end the session.
-    Evict(SessionId),
     /// The session did not respond in time, and all its shared leases were revoked.
     GaveUp(SessionId),
 }
@@ -97,7 +94,6 @@ pub struct LeaseTable {
     /// Each file whose last link a pending mutation removes, with that mutation.
     pub(super) removals: BTreeSet<(InodeId, MutationId)>,
     pub(super) contention: Contention,
-    pub(super) outages: Outages,
     /// The highest epoch counter of a session that has ended. A resumed session continues above it.
     ended_count: u32,
     pub(super) next_ticket: u64,
@@ -109,9 +105,8 @@ impl LeaseTable {
     /// Creates the table for the leader of `term`, which became the leader at `began`. `sessions` are all sessions in
     /// the replicated state. Any leases that they hold come from an earlier leader.
     pub fn new(rules: LeaseRules, term: u64, began: Duration, sessions: impl IntoIterator<Item = SessionId>) -> Self {
-        let outages = Outages::default();
         let sessions: BTreeMap<_, _> =
-            sessions.into_iter().map(|session| (session, Session::new(false, &rules, outages, began))).collect();
+            sessions.into_iter().map(|session| (session, Session::new(false, &rules, began))).collect();
         Self {
             term,
             settled: began + LeaseRules::counted(rules.shared),
@@ -124,7 +119,6 @@ impl LeaseTable {
             pending: BTreeMap::new(),
             removals: BTreeSet::new(),
             contention: Contention::default(),
-            outages,
             ended_count: 0,
             // The ID (ticket) of each recall includes the Raft term, so a late response to a previous leader's recall
             // does not match any recall of this leader.
@@ -147,14 +141,14 @@ impl LeaseTable {
 
     /// Records a session that was opened under this leader and therefore holds no leases.
     pub fn open_session(&mut self, session: SessionId, now: Duration) {
-        self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, self.outages, now));
+        self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, now));
     }
 
     /// Records that a session continues in a new session epoch, whether or not the table still knows it. The client
     /// must no longer use its shared leases. Until it has confirmed the new lease epoch, any file may be open on it.
     pub fn resume_session(&mut self, session: SessionId, now: Duration) {
         let known = self.sessions.entry(session).or_insert_with(|| {
-            let mut new = Session::new(false, &self.rules, self.outages, now);
+            let mut new = Session::new(false, &self.rules, now);
             new.count = self.ended_count;
             new
         });
@@ -168,6 +162,7 @@ impl LeaseTable {
         self.end_session(session);
         self.resume_session(session, now);
         self.begin_ending(session);
+        self.sessions.entry(session).and_modify(|known| known.exclusive_expiry = Duration::ZERO);
     }
 
     /// Returns the times until which a session may use its leases.
@@ -200,7 +195,6 @@ impl LeaseTable {
 
     /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed two facts:
     /// the session exists in the replicated state, and this server was still the leader after the keep-alive arrived.
-    /// If the session has claims, the caller must not tell the client that its exclusive leases were renewed.
     pub fn keep_alive(
         &mut self,
         session: SessionId,
@@ -232,9 +226,9 @@ impl LeaseTable {
             self.revoke_shared(session);
             return Renewal::Changed { epoch: self.epoch(session).unwrap_or_default() };
         }
-        let exclusive = known.renew(received, &self.rules, self.outages);
+        known.renew(received, &self.rules);
         self.check_in(session);
-        Renewal::Renewed { epoch, exclusive }
+        Renewal::Renewed { epoch, exclusive: self.rules.exclusive }
     }
 
     /// Records that the session holds no leases from an earlier epoch.
@@ -332,7 +326,7 @@ impl LeaseTable {
         if open {
             self.keep_part(session, inode, &recall);
         }
-        if recall.kind().has_ended() {
+        if recall.kind() == Kind::Released {
             // No lease was granted while the recall was outstanding, so the client has nothing cached. The response
             // therefore also serves the shared recalls that have taken the place of this one.
             self.holders.change(session, inode, |holding| holding.leased = false);

@@ -28,8 +28,8 @@ use crate::namespace::{cluster, locks};
 /// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Lets the locks of the sessions expire that hold a conflicting lock and have been silent for the lock timeout. Returns
-/// the conflicting locks that remain.
+/// Lets the locks of the sessions expire that hold a conflicting lock and have been silent for the lease timeout.
+/// Returns the conflicting locks that remain.
 pub(super) async fn expire_silent_holders(
     context: &Context,
     leader: &Leader,
@@ -37,7 +37,8 @@ pub(super) async fn expire_silent_holders(
     lock: &LockRequest,
 ) -> Result<Vec<HeldLock>, ServiceError> {
     for holder in holders(&conflicting(context, session, lock)?) {
-        session_end::expire_if_silent(context, leader, holder, context.options.timings.lock_timeout()).await?;
+        let is_waiting = leader.sessions.is_settled(session, &context.options.timings, context.clock.monotonic());
+        session_end::expire_if_silent(context, leader, holder, is_waiting).await?;
     }
     conflicting(context, session, lock)
 }
@@ -81,7 +82,7 @@ pub(super) async fn test(
 
 /// Waits for other sessions to release locks that conflict with `lock`, and that are retained or belong to files that are
 /// already closed. The wait covers every file that was closed before this call. Returns whether a retained lock stays,
-/// because its holder is silent or cannot store its changes.
+/// because its holder cannot store its changes. The wait for a silent holder ends with its expiry.
 async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,
@@ -105,13 +106,7 @@ async fn await_releases(
         |held: &[HeldLock]| is_needed && !held.is_empty() && held.iter().all(|held| held.owner.is_retained());
     // Clients cannot tell the OFD locks among the `fcntl` locks, so a lock of any kind may belong to an open file.
     let (mut holders, now) = (holders(&held), context.clock.monotonic());
-    if must_wait(&held) {
-        // The request waits as long as it would for a lease. Its call would time out before the lock does.
-        let timeout = context.options.timings.leases.exclusive;
-        if holders.iter().any(|holder| leader.sessions.overdue(*holder, timeout, now).is_some()) {
-            return Ok(true);
-        }
-    } else {
+    if !must_wait(&held) {
         // A client that has stopped sending keep-alives is not asked, because it would not respond.
         holders.retain(|holder| leader.leases.with(|table| table.is_live(*holder)));
         holders.retain(|holder| leader.sessions.silence(*holder, now).is_none_or(|silence| silence < SHARED_LEASE));

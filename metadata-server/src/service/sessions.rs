@@ -141,7 +141,9 @@ pub(super) async fn idle(
     (session, epoch): (SessionId, SessionEpoch),
     (leases, number): (LeaseGeneration, u64),
 ) -> Result<MetadataReply, ServiceError> {
-    let (_, has_claims) = confirm(context, session, epoch).await?;
+    confirm(context, session, epoch).await?;
+    // A client with claims has not finished its replay.
+    let has_claims = claims::has_any(&*context.group.view(), session).map_err(broken)?;
     let mut record = leader.idle_records.lock(session, epoch).await;
     let is_accepted = !has_claims && leader.leases.with(|table| table.go_idle(session, leases, number));
     let accepted = is_accepted.then(|| leader.sessions.spread());
@@ -154,17 +156,13 @@ pub(super) async fn idle(
 }
 
 /// Checks that a session exists. A majority must first confirm that this server is still the leader, so that a deposed
-/// leader cannot extend a session or a lease. Returns the epoch of the table, and whether the session has claims.
-async fn confirm(
-    context: &Context,
-    session: SessionId,
-    epoch: SessionEpoch,
-) -> Result<(TableEpoch, bool), ServiceError> {
+/// leader cannot extend a session or a lease. Returns the epoch of the table.
+async fn confirm(context: &Context, session: SessionId, epoch: SessionEpoch) -> Result<TableEpoch, ServiceError> {
     let view = context.leader_view().await?;
     if cluster::served_epoch(&*view, session).map_err(broken)? != Some(epoch) {
         return Err(ServiceError::SessionEnded { session });
     }
-    Ok((cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, session).map_err(broken)?))
+    cluster::table_epoch(&*view).map_err(broken)
 }
 
 /// Renews a session and its leases. `is_waking` means that the client knows that it has been idle.
@@ -176,11 +174,7 @@ async fn renew(
     is_waking: bool,
 ) -> Result<Renewed, ServiceError> {
     let (session, number) = (sent.session, sent.reserve.number);
-    let revocations = leader.leases.revocations();
-    let (table, has_claims) = confirm(context, session, sent.epoch).await?;
-    if has_claims {
-        recall_claims(context, leader, session)?;
-    }
+    let table = confirm(context, session, sent.epoch).await?;
     let mut record = leader.idle_records.lock(session, sent.epoch).await;
     if !leader.leases.with(|table| table.precedes_idleness(session, number)) {
         leader.sessions.renew_with_pause(session, context.clock.monotonic(), Duration::ZERO);
@@ -204,10 +198,6 @@ async fn renew(
         let renewal = leader.leases.with(|table| table.keep_alive(sent.session, carried, sent.received, now));
         let until = match renewal {
             Renewal::Renewed { epoch, exclusive } => {
-                // The client may take a claim for a lease, so it must not use any exclusive lease. The table counts the
-                // renewal all the same, which gives the client its time for the recalls of its remaining leases.
-                let may_have_claims = has_claims || leader.leases.revocations() != revocations;
-                let exclusive = if may_have_claims { Duration::ZERO } else { exclusive };
                 break (epoch, Some(exclusive), leader.reserve.report(sent.session, sent.reserve));
             }
             Renewal::Changed { epoch } => break (epoch, None, None),
@@ -224,18 +214,6 @@ async fn renew(
         }
     };
     Ok(Renewed { table, leases, exclusive, reserve, lost })
-}
-
-/// Asks a session to release its claims, unless it is already being asked. The claims may stem from an expiry, from an
-/// earlier leader, or from a lease that the session acquired again while the revocation was in flight.
-fn recall_claims(context: &Context, leader: &Leader, session: SessionId) -> Result<(), ServiceError> {
-    if !leader.leases.with(|table| table.is_recalling_claims(session)) {
-        let claims = claims::of_session(&*context.group.view(), session).map_err(broken)?;
-        leader.leases.in_pieces(&claims, |table, inodes| {
-            table.recall_claims(session, inodes, context.clock.monotonic());
-        });
-    }
-    Ok(())
 }
 
 /// Grants leases on open files again after the lease epoch has changed. The leases are granted before the attributes

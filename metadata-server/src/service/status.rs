@@ -43,7 +43,15 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     };
     let session_status = |(open_files, SessionRecord { session, client, .. })| {
         let silent_ms = leader.sessions.silence(session, now).map(|silence| silence.as_millis() as u64);
-        SessionStatus { session, open_files, client, silent_ms }
+        let blocking = leader.leases.with(|table| table.blocking_since(session)).map(|since| now.saturating_sub(since));
+        let blocking = blocking.filter(|time| *time > context.options.timings.lease_timeout());
+        SessionStatus {
+            session,
+            open_files,
+            client,
+            silent_ms,
+            blocking_ms: blocking.map(|time| time.as_millis() as u64),
+        }
     };
     let sessions = read_state(with_open_files).await?.into_iter().map(session_status).collect();
     let timeout = context.options.timings.chunk_timeout;

@@ -26,11 +26,11 @@ pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(75);
 /// The ways in which a client can be away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Absence {
-    /// It is silent for so long that its leases can be revoked.
+    /// It is silent for so long that its leases and locks expire if another client needs one of them.
     Pause,
     /// It is silent for so long that its session expires.
     Expiry,
-    /// It dies, and a successor comes after the leases could be revoked.
+    /// It dies, and a successor comes after the lease timeout.
     Crash,
 }
 

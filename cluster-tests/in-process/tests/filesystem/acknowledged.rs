@@ -1,4 +1,4 @@
-//! A change that a client has acknowledged is kept through a revocation, an expiry and a crash. If it conflicts with
+//! A change that a client has acknowledged is kept through a pause, an expiry and a crash. If it conflicts with
 //! another client's change, the application gets an error before it can build on it.
 
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ async fn changes_and_locks_survive_a_client_that_only_reads() {
         scene.client.come_back(absence).await;
 
         let now = scene.client.core();
-        assert!(absence != Absence::Pause || Arc::ptr_eq(&now, &core), "a revocation does not end the session");
+        assert!(!Arc::ptr_eq(&now, &core), "{absence:?}: the session must be resumed");
         assert_eq!(
             (now.writeback.sync_directory(caller()).await, sync(&now, handle).await),
             (Ok(()), Ok(())),
@@ -123,7 +123,10 @@ async fn a_returning_client_never_shows_lost_data_on_top_of_newer_data() {
     scene.client.leave(Absence::Pause).await;
     scene.other.handles.release(scene.put(&scene.other, "shared", b"theirs").await.1);
     scene.client.cluster.cut_off(scene.client.mount.session, false);
-    let (attributes, data) = tokio::join!(core.reader.attributes(REQUEST, inode), read(&core, handle));
+    core.reader.attributes(REQUEST, inode).await.expect_err("the session must be resumed first");
+    scene.client.come_back(Absence::Pause).await;
+    let now = scene.client.core();
+    let (attributes, data) = tokio::join!(now.reader.attributes(REQUEST, inode), read(&now, handle));
     assert_eq!((attributes.expect("stat").size, &data[..]), (6, &b"theirs"[..]));
 }
 
@@ -313,10 +316,6 @@ async fn only_the_lock_that_another_client_has_taken_is_lost() {
         }
         scene.client.leave(absence).await;
         let theirs = scene.other.handles.open(caller(), taken, read_write()).await.expect("open");
-        if absence != Absence::Expiry {
-            let early = scene.other.lock(REQUEST, theirs, lock(taken, 8, 0)).await;
-            assert_eq!(early, Err(FsError::Locked.into()), "a local lock lasts as long as any other");
-        }
         let late = scene.other.lock_waiting(REQUEST, theirs, lock(taken, 8, 0), std::future::pending()).await;
         assert_eq!(late, Ok(Locked::Granted), "{absence:?}");
         scene.other.locks.close_locks(REQUEST, taken, 8).await;

@@ -276,19 +276,28 @@ async fn stores_into_one_byte_follow_each_other_without_a_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_that_arrives_after_a_revocation_undoes_nothing() {
-    let mapped = Mapped::new(8).await;
+async fn a_page_that_arrives_after_an_expiry_undoes_nothing() {
+    let mut mapped = Mapped::new(8).await;
     mapped.write(KernelWrite { past_pages: false, ..mapped.past_pages(7) }, "C").await;
     sync(&mapped.client, mapped.handle).await.expect("fsync");
     mapped.fault().await;
-    let _locked = mapped.kernel.locked_page.lock().await;
+    assert_eq!(mapped.cluster.exclusive_holder(mapped.inode), Some(mapped.mount.session));
+    let (lost, kernel) = (mapped.client.clone(), mapped.kernel.clone());
+    let locked = kernel.locked_page.lock().await;
     mapped.cluster.cut_off(mapped.mount.session, true);
+    sleep(12 * SECOND).await;
     mapped.other_writes(4, "B").await;
     mapped.cluster.cut_off(mapped.mount.session, false);
-    mapped.client.reader.attributes(REQUEST, mapped.inode).await.expect("stat");
-    sleep(5 * SECOND).await;
+    sleep(8 * SECOND).await;
+    mapped.mount = mapped.mount.reconnect(&lost.remains()).await;
+    mapped.client = mapped.mount.filesystem.clone();
+    mapped.client.set_kernel(kernel.clone());
+    let leftovers = mapped.client.inherit(&lost).await.expect("a session");
     mapped.write_back("A......C").await;
-    assert_eq!((sync(&mapped.client, mapped.handle).await, &*mapped.stored().await), (Ok(()), "A...B..C"));
+    drop(locked);
+    mapped.client.drop_leftovers(leftovers).await;
+    sync(&mapped.client, mapped.handle).await.expect_err("the page conflicts with the other client's write");
+    assert_eq!(mapped.stored().await, "....B..C");
 }
 
 #[tokio::test(start_paused = true)]

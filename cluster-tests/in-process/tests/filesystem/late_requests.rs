@@ -137,7 +137,7 @@ async fn run(seed: Seed) -> usize {
         programs.push(Program { serving: serving.clone(), subject, inode, handle });
     }
     cluster.jitter_ms.store(dice.random_range(0..30), Ordering::SeqCst);
-    // The outage ends before the leader would take locks away.
+    // No other client needs a lease or a lock during the outage, so nothing expires.
     let (begin, length) = (2 * SECOND, Duration::from_millis(dice.random_range(3000..25_000)));
     let until = Instant::now() + begin + length;
     let outage = async {

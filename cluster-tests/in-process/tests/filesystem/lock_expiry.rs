@@ -1,14 +1,47 @@
-//! A silent client loses only the locks that another client has taken, and nothing else.
+//! Other clients wait for the leases and locks of a silent client until the lease timeout. It then loses only the locks
+//! that another client has taken, and nothing else.
 
+use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::locks::Locked;
-use cairn_proto::limits::LOCK_TIMEOUT;
-use cairn_proto::protocol::FsError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::LEASE_TIMEOUT;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::absence_support::{ABSENCES, Absence, SESSION_TIMEOUT, Scene};
+use super::absence_support::{ABSENCES, Absence, Client, SESSION_TIMEOUT, Scene};
 use super::handover_support::{REQUEST, SECOND, is_stale, lock, open};
-use crate::memory_cluster::{caller, mount, name, read, read_write, sync, write};
+use crate::memory_cluster::{MemoryCluster, caller, mount, name, read, read_write, sync, write};
+
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_45_seconds_for_the_lease_of_a_silent_client() {
+    for (seconds, expires) in [(42, false), (48, true)] {
+        let cluster = MemoryCluster::with_timeouts(LEASE_TIMEOUT, SESSION_TIMEOUT).await;
+        let (client, other) = (Client::start(&cluster, 3600 * SECOND).await, mount(&cluster).await.filesystem);
+        let mut scene = Scene { client, other: other.clone(), directory: InodeId::ROOT };
+        let core = scene.client.core();
+        let (inode, handle) = scene.put(&core, "file", b"old").await;
+        sync(&core, handle).await.expect("fsync");
+        write(&core, handle, 0, b"newer").await;
+        cluster.cut_off(scene.client.mount.session, true);
+        let begun = Instant::now();
+        let stat = async {
+            loop {
+                match other.reader.attributes(REQUEST, inode).await {
+                    Err(ClientError::TimedOut { .. }) => {}
+                    found => break (found.expect("stat").size, begun.elapsed().as_secs()),
+                }
+            }
+        };
+        let ((size, waited), ()) = tokio::join!(stat, async {
+            sleep(seconds * SECOND).await;
+            Box::pin(scene.client.come_back(Absence::Pause)).await;
+        });
+        assert_eq!((size, core.has_lost_its_session()), (if expires { 3 } else { 5 }, expires));
+        assert!(!expires || (44..=46).contains(&waited), "the call has waited for {waited} s");
+        sync(&scene.client.core(), handle).await.expect("fsync");
+        assert_eq!(cluster.contents(inode), b"newer");
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn deleted_open_files_outlast_the_locks_until_the_session_timeout() {
@@ -33,7 +66,7 @@ async fn deleted_open_files_outlast_the_locks_until_the_session_timeout() {
         }
         other.names.unlink(caller(), directory, name("shown")).await.expect("unlink");
         other.writeback.sync_directory(caller()).await.expect("fsync");
-        sleep(if times_out { SESSION_TIMEOUT } else { LOCK_TIMEOUT }).await;
+        sleep(if times_out { SESSION_TIMEOUT } else { 30 * SECOND }).await;
         assert_eq!(scene.client.cluster.find(shown).is_none(), times_out);
         scene.client.come_back(Absence::Expiry).await;
 
@@ -76,7 +109,7 @@ async fn a_local_lock_survives_the_compatible_locks_of_another_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_times_out_on_the_retained_lock_of_a_silent_client() {
+async fn a_request_waits_for_the_retained_lock_of_a_silent_client() {
     let scene = Scene::lazy().await;
     let (core, cluster) = (scene.client.core(), &scene.client.cluster);
     // The client only reads this file, so the cluster grants its lock.
@@ -94,14 +127,12 @@ async fn no_request_times_out_on_the_retained_lock_of_a_silent_client() {
     core.locks.close_locks(REQUEST, inode, 7).await;
     assert_eq!(cluster.held_locks(inode), 1, "the lock is retained");
     cluster.cut_off(scene.client.mount.session, true);
-    sleep(12 * SECOND).await;
+    let begun = Instant::now();
+    sleep(8 * SECOND).await;
 
     let theirs = hasty.handles.open(caller(), inode, read_write()).await.expect("open");
     hasty.lock(REQUEST, theirs, lock(inode, 9, 100)).await.expect("another range is free");
     hasty.locks.close_locks(REQUEST, inode, 9).await;
-    assert_eq!(hasty.lock(REQUEST, theirs, lock(inode, 8, 0)).await, Err(FsError::Locked.into()));
-    assert_eq!(
-        hasty.lock_waiting(REQUEST, theirs, lock(inode, 8, 0), std::future::pending()).await,
-        Ok(Locked::Granted)
-    );
+    hasty.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("no application holds the lock");
+    assert!(begun.elapsed() > 10 * SECOND, "the lock lasted for {:?}", begun.elapsed());
 }

@@ -115,11 +115,10 @@ async fn contents_are_not_written_again_if_the_client_dies_before_the_response()
         for number in 1..=48 {
             scene.closed(&number.to_string(), b"mine").await;
         }
-        scene.client.leave(Absence::Pause).await;
+        scene.client.leave(Absence::Crash).await;
         scene.overwrite(if has_conflict { "1" } else { "unused" }).await;
         let held_back = cluster.batches.lock().await;
-        cluster.cut_off(scene.client.mount.session, false);
-        sleep(8 * SECOND).await;
+        tokio::time::timeout(4 * SECOND, scene.client.recover()).await.expect_err("the batch is held back");
         scene.client.mount.kill();
         scene.client.journal = sparse_copy(&scene.client.journal);
         drop(held_back);

@@ -96,7 +96,7 @@ async fn refused_data_stays_in_the_journal_until_it_is_saved() {
     scene.client.leave(Absence::Pause).await;
     scene.other.handles.release(scene.put(&scene.other, "shared", b"theirs").await.1);
     scene.client.come_back(Absence::Pause).await;
-    sync(&core, handle).await.expect_err("the write is lost");
+    sync(&scene.client.core(), handle).await.expect_err("the write is lost");
     scene.client.leave(Absence::Crash).await;
     scene.client.come_back(Absence::Crash).await;
     assert!(!scene.client.has_recovered(b"the only copy"));

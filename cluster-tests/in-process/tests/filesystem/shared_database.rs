@@ -11,7 +11,6 @@ use crate::memory_cluster::{
 use cairn_client::cluster::ClientError;
 use cairn_client::settings::MountSettings;
 use cairn_proto::ids::InodeId;
-use cairn_proto::limits::EXCLUSIVE_LEASE;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockRange, LockRequest};
 use cairn_runtime::boxed;
@@ -164,17 +163,19 @@ async fn a_transaction_keeps_its_locks_through_a_failover_or_a_handover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_keeps_its_locks_when_the_lease_is_revoked() {
+async fn a_transaction_keeps_its_locks_while_its_client_is_silent() {
     let mut database = Database::open(MemoryCluster::start().await, "test").await;
     database.alternate(10, FAST).await;
     database.begin(0).await;
     let holder = database.clients[0].0.session;
     database.cluster.cut_off(holder, true);
-    sleep(EXCLUSIVE_LEASE + SECOND).await;
-    assert_eq!(database.lock(1, PENDING, false).await, LOCKED);
+    let (early, ()) = tokio::join!(database.lock(1, PENDING, false), async {
+        sleep(2 * SECOND).await;
+        database.cluster.cut_off(holder, false);
+    });
+    assert_eq!(early, LOCKED);
     assert_eq!(database.cluster.exclusive_holder(database.inode), None);
-    database.cluster.cut_off(holder, false);
-    sleep(EXCLUSIVE_LEASE).await;
+    sleep(10 * SECOND).await;
     assert_eq!(database.lock(1, PENDING, false).await, LOCKED);
     database.commit(0).await;
     database.assert_cost(40, FAST).await;

@@ -42,7 +42,7 @@ pub(super) struct MetadataServer {
     disks: Disks,
     state: Arc<MemoryEngine>,
     clock: Arc<dyn Clock>,
-    session_timeout: Duration,
+    timings: ServiceTimings,
     room: Arc<Mutex<Option<DataRoom>>>,
     running: Mutex<Option<Running>>,
 }
@@ -60,14 +60,14 @@ struct Running {
 impl MetadataServer {
     /// Starts a server with an empty state, and waits until it is the leader.
     #[boxed]
-    pub(super) async fn start(session_timeout: Duration) -> Self {
+    pub(super) async fn start(lease_timeout: Duration, session_timeout: Duration) -> Self {
         let state = Arc::new(MemoryEngine::new());
         let server = Self {
             data: tempfile::tempdir().expect("temporary folder"),
             disks: Disks::with_state(state.clone()),
             state,
             clock: time::clock(),
-            session_timeout,
+            timings: ServiceTimings { lease_timeout, session_timeout, ..ServiceTimings::default() },
             room: Arc::default(),
             running: Mutex::new(None),
         };
@@ -110,7 +110,7 @@ impl MetadataServer {
             partitions: 16,
             replicas: 1,
             trash_keep_s: Some(0),
-            timings: ServiceTimings { session_timeout: self.session_timeout, ..ServiceTimings::default() },
+            timings: self.timings.clone(),
         };
         let starting = handle.spawn(self.disks.clone().start(self.group_options(), service));
         let server = starting.await.expect("the task ends").expect("the server starts");

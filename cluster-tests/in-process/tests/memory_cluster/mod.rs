@@ -125,10 +125,16 @@ impl MemoryCluster {
     }
 
     /// The same with another session timeout.
-    #[boxed]
     pub async fn with_session_timeout(timeout: Duration) -> Arc<Self> {
+        // The lease timeout is just longer than an exclusive lease, so that tests wait little for a silent client.
+        Self::with_timeouts(Duration::from_millis(10_500), timeout).await
+    }
+
+    /// The same with another lease timeout too.
+    #[boxed]
+    pub async fn with_timeouts(lease: Duration, session: Duration) -> Arc<Self> {
         Arc::new(Self {
-            server: MetadataServer::start(timeout).await,
+            server: MetadataServer::start(lease, session).await,
             traffic: Traffic::default(),
             blocks: Mutex::default(),
             trees: Mutex::default(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
+use cairn_meta::lease::{LeaseExpiry, LeaseTable, MutationId, Need, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::protocol::metadata::RecallScope;
 
@@ -38,17 +38,13 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
     }
 }
 
-/// Starts the evictions that the lease table requests. An evicted session gets no more leases, and ends once it can no
-/// longer use any.
-pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
-    for output in cluster.table.drain() {
-        if let Output::Evict(evicted) = output
-            && let Some(mount) = (0..cluster.mounts.len()).find(|mount| session(*mount) == evicted)
-        {
-            evict(model, cluster, mount);
-        }
+/// Lets a silent session expire, unless it may still use a lease. It then ends like an evicted one.
+pub(super) fn expire(model: &Leases, cluster: &mut Cluster, mount: usize) {
+    let now = cluster.now();
+    if cluster.table.begin_expiry(session(mount), false, now) || model.without == Without::EvictLate {
+        let until = LeaseExpiry { shared: Duration::ZERO, exclusive: Duration::ZERO };
+        cluster.evicting[mount] = Some(Eviction { until, is_due: true });
     }
-    cluster.table.drain();
 }
 
 /// Stops renewing the session's leases immediately, as `leader/sessions/session_end.rs` does.

@@ -21,7 +21,8 @@
 //! - *one actor*: a client that may use an exclusive lease is its holder in the replicated state, and no other client
 //!   may then serve the file from its cache.
 //! - *no late flush*: data that was written under an exclusive lease is applied under that lease or not at all.
-//! - *no circle*: a waiting change has a deadline, or waits for an eviction that is in progress.
+//! - *no circle*: a waiting change has a deadline, or waits for an exclusive lease, which its holder releases or loses
+//!   by its silence.
 //!
 //! File locks have a model of their own in `locks/`.
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_client::cluster::LeaseTime;
 use cairn_client::lease::{CacheLimits, FileLease, InFlightRequest, LeaseCache, LeaseEvent, LocalMutation};
-use cairn_meta::lease::{LeaseExpiry, LeaseRules, LeaseTable, MutationId, Output, Readiness, Renewal};
+use cairn_meta::lease::{LeaseExpiry, LeaseRules, LeaseTable, MutationId, Readiness, Renewal};
 use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 
 use super::Leases;
@@ -31,8 +31,6 @@ pub(super) fn rules() -> LeaseRules {
     LeaseRules {
         shared: 2 * TICK,
         exclusive: 3 * TICK,
-        grace: Duration::ZERO,
-        release: 3 * TICK,
         recall_timeout: TICK,
         redeliver: 100 * TICK,
         // Contention affects only performance, so this threshold is never reached.
@@ -283,7 +281,7 @@ impl Cluster {
         self.mounts[mount].exclusive.may_buffer(&self.time(mount))
     }
 
-    /// Returns whether every waiting request has a deadline or waits for an eviction.
+    /// Returns whether every waiting request has a deadline, or waits for an exclusive lease.
     pub(super) fn nobody_waits_for_ever(&self) -> bool {
         let works = self.mounts.iter().flat_map(|mount| mount.work.iter().flatten());
         let changes = works.filter_map(|work| match work.stage {
@@ -296,11 +294,8 @@ impl Cluster {
         });
         changes.chain(queries).all(|change| {
             let mut table = self.table.clone();
-            let is_evicting = self.evicting.iter().any(Option::is_some);
             match table.poll(change, self.now()) {
-                Readiness::Wait { until: None } => {
-                    is_evicting || table.drain().iter().any(|output| matches!(output, Output::Evict(_)))
-                }
+                Readiness::Wait { until: None } => table.blocked_since(change).is_some(),
                 Readiness::Wait { until: Some(_) } | Readiness::Ready { .. } => true,
             }
         })

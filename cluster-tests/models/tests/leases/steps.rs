@@ -13,6 +13,8 @@ pub(super) enum Step {
     Failover,
     /// An administrator evicts a mount.
     Evict { mount: usize },
+    /// The leader checks whether a mount has been silent for long, because a request waits for its exclusive lease.
+    Expire { mount: usize },
     /// The leader checks whether an evicted session can still use a lease.
     FindDue { mount: usize },
     /// A session is ended.
@@ -80,6 +82,9 @@ pub(super) fn possible(model: &Leases, cluster: &Cluster, steps: &mut Vec<Step>)
             Some(eviction) if eviction.is_due => steps.push(Step::EndSession { mount }),
             Some(_) => steps.push(Step::FindDue { mount }),
             None => {}
+        }
+        if cluster.evicting[mount].is_none() && cluster.table.blocking_since(session(mount)).is_some() {
+            steps.push(Step::Expire { mount });
         }
         at_leader(cluster, mount, steps);
         if !state.is_over {
@@ -173,6 +178,7 @@ pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
             cluster.evictions -= 1;
             leader::evict(model, cluster, mount);
         }
+        Step::Expire { mount } => leader::expire(model, cluster, mount),
         Step::FindDue { mount } => leader::find_due(cluster, mount),
         Step::EndSession { mount } => leader::end_session(cluster, mount),
         Step::SendKeepAlive { mount } => mount::send_keep_alive(cluster, mount),
@@ -198,5 +204,5 @@ pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
         Step::TakeMail { mount } => leader::hand_out(model, cluster, mount),
         Step::Acknowledge { mount, place } => leader::acknowledge(cluster, mount, place),
     }
-    leader::note_evictions(model, cluster);
+    cluster.table.drain();
 }

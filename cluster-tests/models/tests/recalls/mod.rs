@@ -1,6 +1,6 @@
 //! Recalls of exclusive leases never wait for each other in a circle. The model has two files with one exclusive lease
 //! each, and three clients. Every client has an ordered operation log and a single request slot. Its kernel may never
-//! finish an invalidation. The leader neither evicts a client nor revokes a lease, so no timeout can end a deadlock.
+//! finish an invalidation. The leader never expires a client that responds, so no timeout can end a deadlock.
 //!
 //! The model calls no production code, and leaves out shared leases, whose recalls end when the lease expires.
 //!

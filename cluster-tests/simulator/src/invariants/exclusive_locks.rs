@@ -1,5 +1,5 @@
 //! Two programs never hold conflicting file locks at the same time. Only an expiry or the end of a session takes a lock
-//! away from its owner. The revocation of a lease does not, even if the cluster has never heard of the lock.
+//! away from its owner.
 
 use std::collections::BTreeMap;
 

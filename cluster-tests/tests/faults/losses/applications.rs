@@ -103,7 +103,7 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     // In both forms, an outage is longer than a lease and shorter than a session.
     let (timeouts, pause) = match outage < Duration::from_secs(60) {
         true => (Some(LONG_SESSIONS), BEYOND_LEASE),
-        false => (None, Duration::from_secs(15)),
+        false => (Shape::STANDARD.timeouts, Duration::from_secs(15)),
     };
     own_network();
     let machine = FarMachine::behind(Link { delay: Duration::ZERO, mbit: 1000.0, lost_percent: 0.0 }, seed);

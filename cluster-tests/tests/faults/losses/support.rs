@@ -17,7 +17,7 @@ pub(super) const BOUND: Duration = Duration::from_secs(120);
 /// Short leases and short sessions.
 pub(super) const SHORT_SESSIONS: &str = "session_ms=6000,exclusive_lease_ms=3000";
 /// Short leases, and sessions that outlast every pause of a test.
-pub(super) const LONG_SESSIONS: &str = "session_ms=120000,exclusive_lease_ms=3000";
+pub(super) const LONG_SESSIONS: &str = "session_ms=120000,lease_ms=3100,exclusive_lease_ms=3000";
 /// A pause that is longer than a short lease.
 pub(super) const BEYOND_LEASE: Duration = Duration::from_millis(4500);
 /// A pause that is longer than a short session.

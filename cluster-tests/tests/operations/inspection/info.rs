@@ -115,7 +115,7 @@ fn a_client_that_hangs_is_named_and_a_file_name_stays_text() {
     let mut asker = shell(&cluster.outside(), "kill -STOP $0; trap \"kill -CONT $0\" EXIT; \"$@\"; sleep 16; \"$@\"");
     let command = cluster.command(&["info", &path, "--json"]);
     asker.arg(cluster.pid("mount2").expect("a client").to_string()).arg(command.get_program()).args(command.get_args());
-    // The second answer comes after the lease has been revoked.
+    // The second answer comes after the lease timeout, and must not end the lease.
     for info in serde_json::Deserializer::from_str(&run(&mut asker)).into_iter::<Value>() {
         let info = info.expect("JSON");
         assert!(info["current"] == false && info["leases"][0]["kind"] == "exclusive", "{info}");

@@ -80,7 +80,7 @@ fn withhold(report: &mut Report) {
     for MissingPart { reason, name: _ } in unknown {
         *reason = WITHHELD.to_owned();
     }
-    for SessionReport { client, session: _, silent_ms: _, open_files: _, program: _ } in sessions {
+    for SessionReport { client, session: _, silent_ms: _, open_files: _, blocking_ms: _, program: _ } in sessions {
         keep_host(client);
     }
     programs.names_mut().for_each(keep_host);
@@ -203,6 +203,7 @@ mod tests {
                 client: client(),
                 silent_ms: Some(60_000),
                 open_files: 0,
+                blocking_ms: None,
                 program: None,
             }],
             programs: Programs::of(&["0.1.0", "0.2.0"].map(member)),

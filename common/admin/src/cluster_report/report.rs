@@ -207,6 +207,8 @@ pub struct SessionReport {
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
+    /// The time for which the client has kept another waiting for a lease, or null if that is within the lease timeout.
+    pub blocking_ms: Option<u64>,
     /// The client's software version, or null if it has not reported one.
     pub program: Option<ProgramView>,
 }
@@ -415,6 +417,7 @@ impl SessionReport {
             client: status.client.clone(),
             silent_ms: status.silent_ms,
             open_files: status.open_files,
+            blocking_ms: status.blocking_ms,
             program: None,
         }
     }

@@ -93,6 +93,9 @@ pub struct SessionStatus {
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
+    /// The milliseconds since the recall of an exclusive lease for which another client still waits, if that is longer
+    /// than the lease timeout.
+    pub blocking_ms: Option<u64>,
 }
 
 /// The state of the cluster.

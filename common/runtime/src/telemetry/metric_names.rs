@@ -89,7 +89,7 @@ metrics! {
     LOAD_REPORTS = "cairn_load_reports_total", Counter, Count, "Reports that clients have sent for `cairnctl top`.";
     LEASE_EVICTIONS = "cairn_lease_evictions_total", Counter, Count, "Sessions that were evicted.";
     LEASE_OLDEST_RECALL_SECONDS = "cairn_lease_oldest_recall_seconds", Gauge, Seconds, "Age of the oldest outstanding recall, or 0 if there is none.";
-    LEASE_REVOCATIONS = "cairn_lease_revocations_total", Counter, Count, "Exclusive leases that the leader revoked because the holder did not release them in time.";
+    LEASE_REVOCATIONS = "cairn_lease_revocations_total", Counter, Count, "Silent clients that lost their exclusive leases and locks because another client needed one.";
     LEASE_FORBIDDEN_WAITS = "cairn_lease_forbidden_waits_total", Counter, Count, "Waits on the leader that break the rules against deadlocks. This indicates a bug; please report it.";
     SESSIONS_RESUMED = "cairn_sessions_resumed_total", Counter, Count, "Sessions that a client resumed after an expiry, a conflict or a crash.";
     LEADER_STALLS = "cairn_leader_stalls_total", Counter, Count, "Times that the leader was unable to serve requests for a noticeable time, by cause.";

@@ -1,5 +1,9 @@
 //! Tracks the time of each session's last request. These times are not replicated, so a new leader gives every session
 //! the full timeout again.
+//!
+//! Clients that were cut off together return at slightly different times, and must not lose anything to each other. A
+//! client that has just returned therefore takes nothing from a silent one, and sessions that fell silent together last
+//! longer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,10 +13,21 @@ use cairn_proto::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
 use cairn_proto::spread::Spread;
 use parking_lot::Mutex;
 
+use crate::leader::options::ServiceTimings;
+
 /// The timeout of a session that appears to be abandoned. A session appears abandoned if its client was restarted and
 /// has opened a newer session. If the old client process is in fact still running, it renews the session within this
 /// time. If the process is gone, this time is long enough for the session's shared leases to expire.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
+/// A client that has been silent for longer than this has been away. A working client sends four requests a second.
+const ABSENCE: Duration = Duration::from_secs(5);
+/// Sessions that fell silent together last for this many session timeouts.
+const TIMEOUTS_IN_COMMON_SILENCE: u32 = 12;
+
+/// Returns the time within which the clients behind one failed switch fall silent, and within which they return.
+fn margin(timings: &ServiceTimings) -> Duration {
+    timings.lease_timeout() / 4
+}
 
 /// The last request of each session, on the leader's monotonic clock.
 #[derive(Default)]
@@ -31,30 +46,44 @@ struct Activity {
     superseded: Option<Duration>,
     /// The leader has decided that the session expires, so further requests do not save it.
     is_expiring: bool,
+    /// The time at which the client's last absence ended.
+    returned: Option<Duration>,
+    /// Another session fell silent at about the same time.
+    is_in_company: bool,
 }
 
-/// A session whose time is over.
+/// A session whose client has been silent for the lease timeout, or has been restarted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Overdue {
     pub(crate) silence: Duration,
     pub(crate) is_superseded: bool,
+    /// An expiry has begun, and must be completed.
+    pub(crate) is_expiring: bool,
+    /// The time of the whole session is over too.
+    pub(crate) ends_session: bool,
 }
 
 impl Activity {
     fn new(at: Duration, heard: bool) -> Self {
-        Self { at, heard, superseded: None, is_expiring: false }
+        Self { at, heard, superseded: None, is_expiring: false, returned: None, is_in_company: false }
     }
 
     fn renew(&mut self, now: Duration) {
-        (self.at, self.heard) = (self.at.max(now), true);
+        if now > self.at + ABSENCE {
+            self.returned = Some(now);
+        }
+        (self.at, self.heard, self.is_in_company) = (self.at.max(now), true, false);
         // A process that was only exiting would be gone by now.
         self.superseded.take_if(|since| now > *since + SUPERSEDED_TIMEOUT);
     }
 
-    fn overdue(&self, timeout: Duration, now: Duration) -> Option<Overdue> {
+    fn overdue(&self, timings: &ServiceTimings, now: Duration) -> Option<Overdue> {
         let (silence, is_superseded) = (now.saturating_sub(self.at), self.superseded.is_some());
-        let timeout = if is_superseded { timeout.min(SUPERSEDED_TIMEOUT) } else { timeout };
-        (self.is_expiring || silence > timeout).then_some(Overdue { silence, is_superseded })
+        let timeout = if is_superseded { SUPERSEDED_TIMEOUT } else { timings.lease_timeout() };
+        let timeouts = if self.is_in_company { TIMEOUTS_IN_COMMON_SILENCE } else { 1 };
+        let ends_session = is_superseded || silence > timings.session_timeout * timeouts;
+        let is_expiring = self.is_expiring;
+        (is_expiring || silence > timeout).then_some(Overdue { silence, is_superseded, is_expiring, ends_session })
     }
 }
 
@@ -86,7 +115,11 @@ impl SessionActivity {
 
     /// Starts afresh with a session that is being resumed.
     pub(crate) fn resume(&self, session: SessionId, now: Duration) {
-        self.seen.lock().insert(session, Activity::new(now, true));
+        let mut seen = self.seen.lock();
+        // A session that has expired is no longer known.
+        let known = seen.entry(session).or_insert(Activity { returned: Some(now), ..Activity::new(now, true) });
+        known.renew(now);
+        *known = Activity { returned: known.returned, ..Activity::new(now, true) };
     }
 
     /// Records that the same client has opened a newer session.
@@ -123,16 +156,38 @@ impl SessionActivity {
         self.seen.lock().get(&session).filter(|known| known.heard).map(|known| now.saturating_sub(known.at))
     }
 
-    /// Returns `Some` if the session has been idle for longer than `timeout`. A shorter timeout applies to a session
-    /// whose client was restarted.
-    pub(crate) fn overdue(&self, session: SessionId, timeout: Duration, now: Duration) -> Option<Overdue> {
-        self.seen.lock().get(&session)?.overdue(timeout, now)
+    /// Returns whether the clients that were away together with this one have had time to return. Until then, its
+    /// requests take nothing from a silent client. A request without a session always may.
+    pub(crate) fn is_settled(&self, session: SessionId, timings: &ServiceTimings, now: Duration) -> bool {
+        let returned = self.seen.lock().get(&session).and_then(|known| known.returned);
+        returned.is_none_or(|returned| now >= returned + margin(timings))
+    }
+
+    /// Marks the sessions that have fallen silent together under this leader. The mark lasts until the session's next
+    /// request, so it does not depend on which of them returns first.
+    pub(crate) fn note_common_silence(&self, timings: &ServiceTimings, now: Duration) {
+        let (mut seen, margin) = (self.seen.lock(), margin(timings));
+        let is_away = |known: &Activity| known.heard && known.superseded.is_none() && now > known.at + 2 * margin;
+        let mut away: Vec<&mut Activity> = seen.values_mut().filter(|known| is_away(known)).collect();
+        away.sort_unstable_by_key(|known| known.at);
+        for next in 1..away.len() {
+            if away[next].at <= away[next - 1].at + margin {
+                away[next - 1].is_in_company = true;
+                away[next].is_in_company = true;
+            }
+        }
+    }
+
+    /// Returns `Some` if the session has been silent for longer than the lease timeout. A shorter timeout applies to a
+    /// session whose client was restarted.
+    pub(crate) fn overdue(&self, session: SessionId, timings: &ServiceTimings, now: Duration) -> Option<Overdue> {
+        self.seen.lock().get(&session)?.overdue(timings, now)
     }
 
     /// Returns the sessions that are [overdue](Self::overdue), in ascending order.
-    pub(crate) fn silent(&self, timeout: Duration, now: Duration) -> Vec<SessionId> {
+    pub(crate) fn silent(&self, timings: &ServiceTimings, now: Duration) -> Vec<SessionId> {
         let seen = self.seen.lock();
-        let overdue = seen.iter().filter(|(_, known)| known.overdue(timeout, now).is_some());
+        let overdue = seen.iter().filter(|(_, known)| known.overdue(timings, now).is_some());
         let mut silent: Vec<_> = overdue.map(|(session, _)| *session).collect();
         silent.sort_unstable();
         silent
@@ -150,6 +205,44 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    /// The margin is 7.5 s.
+    fn timings() -> ServiceTimings {
+        ServiceTimings { lease_timeout: SECOND * 30, ..ServiceTimings::default() }
+    }
+
+    #[test]
+    fn a_client_that_was_away_takes_nothing_until_the_margin_has_passed() {
+        let (activity, session) = (SessionActivity::default(), SessionId(1));
+        let is_settled = |seconds: u32| activity.is_settled(session, &timings(), SECOND * seconds);
+        activity.renew(session, SECOND * 100);
+        activity.renew(session, SECOND * 105);
+        assert!(is_settled(105), "neither a new session nor a short pause counts");
+        activity.renew(session, SECOND * 111);
+        activity.resume(session, SECOND * 112);
+        assert_eq!([118, 119].map(is_settled), [false, true]);
+        activity.forget(session);
+        assert!(is_settled(500));
+        activity.resume(session, SECOND * 500);
+        assert_eq!([507, 508].map(is_settled), [false, true]);
+    }
+
+    #[test]
+    fn sessions_that_fall_silent_together_last_twelve_times_as_long() {
+        for (apart, is_heard, lasts) in [(7, true, 3600), (8, true, 300), (0, false, 300)] {
+            let (activity, first, second) = (SessionActivity::default(), SessionId(1), SessionId(2));
+            activity.renew(first, Duration::ZERO);
+            match is_heard {
+                true => activity.renew(second, SECOND * apart),
+                false => activity.learn(second, SECOND * apart),
+            }
+            activity.note_common_silence(&timings(), SECOND * 30);
+            activity.renew(second, SECOND * 31);
+            let ends = |seconds: u32| activity.overdue(first, &timings(), SECOND * seconds).unwrap().ends_session;
+            assert_eq!([lasts, lasts + 1].map(ends), [false, true], "{apart} s apart");
+            assert!(activity.overdue(second, &timings(), SECOND * 332).unwrap().ends_session, "it has returned");
+        }
+    }
+
     #[test]
     fn silence_expires_and_a_request_or_an_absent_leader_prolongs() {
         let activity = SessionActivity::default();
@@ -159,10 +252,10 @@ mod tests {
         activity.renew(b, SECOND * 125);
         assert_eq!(activity.silence(a, SECOND * 131), None, "never heard under this leader");
         assert_eq!(activity.silence(b, SECOND * 131), Some(SECOND * 6));
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 130), vec![]);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 131), vec![a]);
+        assert_eq!(activity.silent(&timings(), SECOND * 130), vec![]);
+        assert_eq!(activity.silent(&timings(), SECOND * 131), vec![a]);
         activity.extend_deadlines(SECOND * 60, SECOND * 190);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 190), vec![], "the leader was away");
+        assert_eq!(activity.silent(&timings(), SECOND * 190), vec![], "the leader was away");
         activity.learn(b, SECOND * 500);
         assert_eq!(activity.silence(b, SECOND * 190), Some(SECOND * 5), "learning does not count as hearing");
     }
@@ -177,8 +270,8 @@ mod tests {
         activity.supersede(silent, SECOND * 100);
         activity.renew(old, SECOND * 104);
         activity.renew(silent, SECOND * 101);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 102), vec![]);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 106), vec![silent]);
+        assert_eq!(activity.silent(&timings(), SECOND * 102), vec![]);
+        assert_eq!(activity.silent(&timings(), SECOND * 106), vec![silent]);
     }
 
     #[test]
@@ -188,8 +281,8 @@ mod tests {
         activity.supersede(session, SECOND * 100);
         activity.set_expiring(session, true);
         activity.renew(session, SECOND * 101);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 101), vec![session]);
+        assert_eq!(activity.silent(&timings(), SECOND * 101), vec![session]);
         activity.resume(session, SECOND * 101);
-        assert_eq!(activity.silent(SECOND * 30, SECOND * 131), vec![]);
+        assert_eq!(activity.silent(&timings(), SECOND * 131), vec![]);
     }
 }

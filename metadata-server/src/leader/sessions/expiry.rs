@@ -1,4 +1,5 @@
-//! The worker that watches for silent clients. It releases their space reservations, and lets their sessions expire.
+//! The worker that watches for silent clients. It releases their space reservations, takes their leases and locks if
+//! a request waits for one of the leases, and lets their sessions expire.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const SUSPENSION_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Ends sessions that have been idle for too long.
 pub(crate) struct SessionExpiry {
-    /// The interval between checks. It is less than [`Worker::INTERVAL`] if the session timeout is short.
+    /// The interval between checks. It is less than [`Worker::INTERVAL`] if the lease timeout is short.
     interval: Duration,
     /// The time at which the worker last began to sleep.
     slept: Duration,
@@ -29,7 +30,7 @@ pub(crate) struct SessionExpiry {
 
 impl SessionExpiry {
     pub(crate) fn new(context: &Context) -> Self {
-        let interval = Self::INTERVAL.min(context.options.timings.session_timeout / 4);
+        let interval = Self::INTERVAL.min(context.options.timings.lease_timeout() / 4);
         Self { interval, slept: context.clock.monotonic(), checks: 0 }
     }
 }
@@ -61,20 +62,19 @@ impl Worker for SessionExpiry {
             result = Err(error.into());
         }
         self.checks += 1;
-        if leader.sessions.silent(timings.lock_timeout(), now).is_empty() {
+        leader.sessions.note_common_silence(timings, now);
+        if leader.sessions.silent(timings, now).is_empty() {
             return result;
         }
         let now = confirm_service(context, leader).await.map_err(Failure::expected)?;
-        for session in leader.sessions.silent(timings.lock_timeout(), now) {
+        for session in leader.sessions.silent(timings, now) {
             // A client that returns reports its reservation again.
-            if leader
-                .sessions
-                .overdue(session, timings.lock_timeout(), now)
-                .is_some_and(|overdue| !overdue.is_superseded)
-            {
+            if leader.sessions.overdue(session, timings, now).is_some_and(|overdue| !overdue.is_superseded) {
                 leader.reserve.end(session);
             }
-            if let Err(error) = session_end::expire_if_silent(context, leader, session, timings.session_timeout).await {
+            let waiters: BTreeSet<_> = leader.leases.with(|table| table.waiting_for(session).collect());
+            let is_waiting = waiters.into_iter().any(|waiter| leader.sessions.is_settled(waiter, timings, now));
+            if let Err(error) = session_end::expire_if_silent(context, leader, session, is_waiting).await {
                 result = Err(Failure::new(format!("session {session}: {error}")));
             }
         }

@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -21,11 +20,6 @@ const INODES_PER_LOCK: usize = 256;
 /// The leases during one leader's term.
 pub(crate) struct Leases {
     state: Mutex<State>,
-    /// The sessions whose exclusive leases have run out while a request waits for them.
-    lapsed: Mutex<Vec<SessionId>>,
-    lapsed_notify: Notify,
-    /// The number of revocations that have been applied.
-    revocations: AtomicU64,
 }
 
 struct State {
@@ -40,12 +34,7 @@ struct State {
 impl Leases {
     pub(crate) fn new(table: LeaseTable) -> Self {
         let state = State { table, sessions: HashMap::new(), mutations: HashMap::new() };
-        Self {
-            state: Mutex::new(state),
-            lapsed: Mutex::default(),
-            lapsed_notify: Notify::new(),
-            revocations: AtomicU64::new(0),
-        }
+        Self { state: Mutex::new(state) }
     }
 
     /// Runs `work` on the table, and then wakes the affected requests.
@@ -91,10 +80,6 @@ impl Leases {
                     if let Some(notify) = state.mutations.get(&mutation) {
                         notify.notify_one();
                     }
-                }
-                Output::Evict(session) => {
-                    self.lapsed.lock().push(session);
-                    self.lapsed_notify.notify_one();
                 }
                 Output::GaveUp(session) => {
                     tracing::warn!(
@@ -187,29 +172,6 @@ impl Leases {
             }
             stays
         });
-    }
-
-    /// Records that a revocation has been applied.
-    pub(crate) fn revoked(&self, session: SessionId, inodes: &[InodeId], now: Duration) {
-        self.revocations.fetch_add(1, Ordering::SeqCst);
-        self.with(|table| table.revoked(session, inodes, now));
-    }
-
-    /// Returns a number that changes after a revocation has been applied, and before the table learns of it. If the
-    /// number is the same before a read of the state and after a call of the table, the state or the table shows every
-    /// revocation.
-    pub(crate) fn revocations(&self) -> u64 {
-        self.revocations.load(Ordering::SeqCst)
-    }
-
-    /// Waits for the next session whose exclusive leases have run out while a request waits for them.
-    pub(crate) async fn next_lapsed(&self) -> SessionId {
-        loop {
-            if let Some(session) = self.lapsed.lock().pop() {
-                return session;
-            }
-            self.lapsed_notify.notified().await;
-        }
     }
 }
 

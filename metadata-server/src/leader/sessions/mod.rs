@@ -16,7 +16,6 @@ pub(crate) mod parked;
 pub(crate) mod release_checks;
 pub(crate) mod reserve;
 pub(crate) mod reserve_budget;
-pub(crate) mod revocation;
 pub(crate) mod session_end;
 pub(crate) mod transitions;
 pub(crate) mod turn_queues;

@@ -79,43 +79,40 @@ async fn wait_until(context: &Context, leader: &Leader, until: Duration) -> Resu
     }
 }
 
-/// Lets a session expire if its client has been silent for longer than `timeout`, not counting outages of the servers.
-/// Before the session timeout, only its locks and leases expire.
+/// Takes the leases and locks of a client that has been silent for the lease timeout, if another client `is_waiting` for
+/// one of them. After the session timeout, the whole session expires in any case. Outages of the servers do not count.
 pub(crate) async fn expire_if_silent(
     context: &Context,
     leader: &Leader,
     session: SessionId,
-    timeout: Duration,
+    is_waiting: bool,
 ) -> Result<(), ServiceError> {
-    if leader.sessions.overdue(session, timeout, context.clock.monotonic()).is_none() {
+    let due = |now| {
+        let overdue = leader.sessions.overdue(session, &context.options.timings, now);
+        overdue.filter(|overdue| is_waiting || overdue.is_expiring || overdue.ends_session)
+    };
+    if due(context.clock.monotonic()).is_none() {
         return Ok(());
     }
     let now = confirm_service(context, leader).await?;
     let mut transitions = leader.transitions.lock().await;
-    let Some(overdue) = leader.sessions.overdue(session, timeout, now) else { return Ok(()) };
-    // The timeouts are longer than any lease, but a keep-alive may have arrived just now.
-    let is_ending = leader.leases.with(|table| {
-        let is_renewed = table.expiry(session).is_some_and(|until| now < until.shared);
-        if !is_renewed {
-            table.begin_ending(session);
-        }
-        !is_renewed
-    });
-    if !is_ending {
+    let Some(overdue) = due(now) else { return Ok(()) };
+    // A keep-alive may have arrived just now, and the leader counts a lease as longer than the shortest timeout.
+    if !leader.leases.with(|table| table.begin_expiry(session, overdue.is_superseded, now)) {
         return Ok(());
     }
     leader.sessions.set_expiring(session, true);
     let silence = overdue.silence;
     let may_resume = !transitions.evicted.contains(&session);
-    let is_early = !overdue.is_superseded && silence <= context.options.timings.session_timeout;
-    if may_resume && is_early {
-        tracing::warn!(%session, ?silence, "releasing the locks of an unresponsive client");
+    if may_resume && !overdue.ends_session {
+        tracing::warn!(%session, ?silence, "releasing the leases and locks of an unresponsive client");
         context.propose(Action::ExpireLocks { session }).await?;
         // An earlier proposal, whose outcome was unknown, may have ended the session.
         if cluster::session(&*context.group.view(), session).map_err(broken)?.is_some() {
             leader.leases.with(|table| table.await_resumption(session, context.clock.monotonic()));
             leader.sessions.set_expiring(session, false);
             release_waiters(context, leader, session);
+            metrics::counter!(names::LEASE_REVOCATIONS).increment(1);
             return Ok(());
         }
     }

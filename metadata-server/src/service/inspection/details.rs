@@ -34,7 +34,12 @@ pub(super) async fn describe(
         let holder = cluster::exclusive_holder(&*view, inode).map_err(broken)?;
         let mut late = None;
         if let Some(holder) = holder {
-            late = recall_all(context, leader, deadline, vec![(inode, holder)]).await.is_err().then_some(holder);
+            // A recall would cost a silent client its leases and locks.
+            let soon = context.clock.monotonic() + ATTEMPT_TIMEOUT;
+            let is_silent =
+                leader.sessions.overdue(holder, &context.options.timings, soon).is_some_and(|it| !it.is_superseded);
+            let is_late = is_silent || recall_all(context, leader, deadline, vec![(inode, holder)]).await.is_err();
+            late = is_late.then_some(holder);
             view = context.fresh_view().await?;
         }
         let silent = late.or(inspection::silent_holder(&*view, inode).map_err(broken)?);

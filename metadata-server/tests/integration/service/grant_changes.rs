@@ -77,10 +77,11 @@ async fn the_removal_of_a_grant_waits_five_seconds_and_then_proceeds() {
 #[tokio::test(start_paused = true)]
 async fn a_narrower_grant_waits_five_seconds_for_a_claim_and_then_names_its_session() {
     for (seconds, is_in_time) in [(4, true), (6, false)] {
-        let scene = Scene::new().await;
+        let mut scene = Scene::new().await;
         let alive = scene.reader.beat();
         assert_eq!(scene.reader.size(scene.inode).await, 0, "the lease of the silent holder becomes a claim");
         drop(alive);
+        scene.holder = scene.holder.resume().await.unwrap();
         let ending = scene.change(Some("/"), seconds).await;
         let remedy = format!("session evict --session {}", scene.holder.session);
         assert_eq!(ending.error.as_ref().map(|error| error.contains(&remedy)), (!is_in_time).then_some(true));

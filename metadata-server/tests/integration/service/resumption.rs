@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_meta::service::ServiceTimings;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf};
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest, LockWait};
@@ -56,32 +57,31 @@ async fn a_session_expires_after_five_minutes_and_only_its_owner_resumes_it() {
     let resumed = silent.resume().await.unwrap();
     assert_eq!(silent.keep_alive().await.err(), ended(&silent), "the former epoch is over");
     assert!(!resumed.keep_alive().await.unwrap() && resumed.generation() != silent.generation());
-    assert_eq!(resumed.renew(ReserveReport::default()).await, Ok(Some(0)), "the lease has become a claim");
+    assert_eq!(resumed.renew(ReserveReport::default()).await, Ok(Some(10_000)));
     assert_eq!(silent.resume().await.unwrap().epoch, resumed.epoch);
     assert!(resumed.keep_alive().await.unwrap(), "a duplicate starts no further lease epoch");
     let Ok(MetadataReply::Holdings(page)) = resumed.client.metadata(holdings(None)).await else { panic!() };
     assert_eq!(Vec::from_iter(page.iter().map(|held| (held.inode, held.is_exclusive))), [(inode, true)]);
     assert_eq!(resumed.client.metadata(holdings(Some(inode))).await, Ok(MetadataReply::Holdings(Vec::new())));
-    assert!(matches!(resumed.recalls().await[..], [(asked, _, true, _)] if asked == inode));
     resumed.mutate(write(inode, b"kept")).await.unwrap();
     assert_eq!(resumed.size(inode).await, 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_session_keeps_a_lock_for_thirty_seconds_if_another_needs_it() {
+async fn a_silent_session_keeps_a_lock_for_the_lease_timeout_if_another_needs_it() {
     for waits in [false, true] {
-        let (cluster, [silent, other]) = Cluster::with_mounts(1, quick(), ["silent", "other"]).await;
+        let (cluster, [silent, other]) = Cluster::with_mounts(1, ServiceTimings::default(), ["silent", "other"]).await;
         let _alive = other.beat();
         let inode = silent.create("file", Some(OpenMode::Read)).await;
         assert!(takes_lock(&silent, inode).await);
         let start = Instant::now();
-        sleep(29 * SECOND).await;
+        sleep(44 * SECOND).await;
         assert!(!takes_lock(&other, inode).await);
         if waits {
             let wait =
                 MetadataRequest::AwaitLock { session: other.session, ticket: 1, lock: lock(inode), wait_ms: 5000 };
             assert_eq!(other.client.metadata(wait).await, Ok(MetadataReply::LockWait(LockWait::Free)));
-            assert!((30 * SECOND..32 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+            assert!((45 * SECOND..47 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
         } else {
             sleep_until(start + 60 * SECOND).await;
             assert!(exists(&cluster, &silent).await, "nobody has needed the lock since");
@@ -105,7 +105,7 @@ async fn a_silent_session_holds_no_reserve_and_reports_again_when_it_returns_or_
     };
     let report = |number, held| ReserveReport { number, held, wanted: held, full: false };
     mount.renew(report(5, 1000)).await.unwrap();
-    sleep(29 * SECOND).await;
+    sleep(9 * SECOND).await;
     assert_eq!(reserved().await, 1000);
     sleep(3 * SECOND).await;
     assert_eq!(reserved().await, 0);

@@ -61,15 +61,17 @@ async fn a_lock_that_is_retained_again_is_asked_for_again_unless_its_holder_cann
 
 #[tokio::test(start_paused = true)]
 async fn a_request_waits_for_a_silent_holder_as_long_as_for_a_lease() {
-    for (only_tests, silence) in [(false, 8), (true, 8), (false, 14), (true, 14)] {
+    for (only_tests, returns) in [(false, true), (true, true), (false, false), (true, false)] {
         let (_cluster, [holder, other]) = Cluster::with_mounts(1, quick(), ["holder", "other"]).await;
         let _alive = other.beat();
         let inode = holder.create("file", Some(OpenMode::Read)).await;
         retain(&holder, inode).await;
         let (answer, ()) = tokio::join!(is_free(&other, inode, only_tests), async {
-            tokio::time::sleep(Duration::from_secs(silence)).await;
-            pass_on(&holder, inode).await;
+            tokio::time::sleep(Duration::from_secs(8)).await;
+            if returns {
+                pass_on(&holder, inode).await;
+            }
         });
-        assert_eq!(answer, silence < 10, "only tests: {only_tests}");
+        assert_eq!((answer, holder.keep_alive().await.is_ok()), (true, returns), "only tests: {only_tests}");
     }
 }

@@ -91,9 +91,11 @@ async fn a_follower_names_the_leader_and_a_restarted_server_follows_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_ends_and_its_open_files_go() {
-    let timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
+    let mut timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
+    timings.leases.exclusive = Duration::from_millis(1200);
     let cluster = Cluster::start_paused(1, timings).await;
-    let (silent, alive) = (cluster.mount("silent").await, cluster.mount("alive").await);
+    let (silent, alive) = (cluster.mount("silent").await, cluster.renewed_mount("alive").await);
+    let _alive = (alive.beat(), alive.obey(false));
     let inode = silent.create("kept", Some(OpenMode::Read)).await;
     alive.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: name("kept") }).await.unwrap();
     assert_eq!(alive.size(inode).await, 0, "an open keeps it");

@@ -74,7 +74,8 @@ async fn a_session_that_ends_for_silence_is_counted() {
     }
     telemetry::init("cairn-meta", "all");
     let metrics = telemetry::serve_metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
-    let timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
+    let mut timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
+    timings.leases.exclusive = Duration::from_millis(1200);
     let mut cluster = Cluster::start(1, timings).await;
     let _silent = cluster.mount("silent").await;
     let ended = || async {

@@ -81,6 +81,7 @@ pub(crate) struct Cluster {
 /// Intervals that fit a test.
 pub(crate) fn quick() -> ServiceTimings {
     ServiceTimings {
+        lease_timeout: Duration::from_secs(10),
         first_table_grace: Duration::from_millis(300),
         table_spread: Duration::from_millis(300),
         repair_retry: Duration::from_millis(300),

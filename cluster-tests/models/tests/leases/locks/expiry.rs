@@ -1,4 +1,4 @@
-//! A model of a client that sleeps beyond the lock timeout with a lock and an open file, while another client locks the
+//! A model of a client that sleeps beyond the lease timeout with a lock and an open file, while another client locks the
 //! same file. It follows `namespace/src/ops/{sessions,claim_uses}.rs` and `records/claim.rs`, and compares locks with the
 //! production rule. The sleeper has granted its lock locally, or the cluster has recorded it. A claim lists one lock.
 //!

@@ -1,12 +1,12 @@
 //! A model of the write lock on one file, which a client grants locally while it holds the exclusive lease. It runs the
-//! production `LeaseTable` and `FileLease`. Its state machine follows `namespace/src/ops/{locks,claims,opens}.rs`, and
+//! production `LeaseTable` and `FileLease`. Its state machine follows `namespace/src/ops/{locks,opens}.rs`, and
 //! its clients follow `lock_table/kept.rs`.
 //!
 //! The parent model checks caches and late keep-alives. This model has no caches, and renews leases in one step, which
-//! leaves room for revocations and claims. One tick is as long as an exclusive lease, and the leader counts two. A
+//! leaves room for an expiry. One tick is as long as an exclusive lease, and the leader counts two. A
 //! client may request the lease, ask whether the file is locked, or report its lock at any time that the rules allow.
 //! It never learns that its session has ended, and no session is resumed. [`expiry`] and [`retention`] model what
-//! happens to the locks of a sleeper, and to a request for a retained lock.
+//! happens to the locks and claims of a sleeper, and to a request for a retained lock.
 //!
 //! These properties must always hold:
 //! - *one lock holder*: at most one lock owner in all live sessions believes that it holds the lock.
@@ -43,16 +43,8 @@ enum Without {
     Report,
     /// The state machine rejects a lock request while another session holds the lease.
     Rejection,
-    /// The claim of a live session counts as a write lock.
-    ClaimIsLock,
-    /// The claim of a live session prevents a new lease.
-    ClaimPreventsLease,
-    /// It does so even after another client has written to the file.
-    BrokenClaimPreventsLease,
     /// A client grants no lock after its lease has run out.
     Expiry,
-    /// A keep-alive renews no exclusive lease of a session that has a claim.
-    NoRenewalUnderClaim,
 }
 
 /// The bounds of a run.
@@ -111,12 +103,7 @@ impl Model for Locks {
             }),
         ];
         if self.ticks >= 2 {
-            properties.push(Property::sometimes("kept by a claim", |_, cluster: &Cluster| {
-                cluster.lock.is_none() && cluster.claims[0].is_some() && cluster.believers().eq([0])
-            }));
-        }
-        if self.evicts {
-            properties.push(Property::sometimes("taken from an evicted client", |_, cluster: &Cluster| {
+            properties.push(Property::sometimes("taken from an expired or evicted client", |_, cluster: &Cluster| {
                 cluster.mounts[0].owners[0].is_some() && cluster.believers().eq([1])
             }));
         }
@@ -124,7 +111,7 @@ impl Model for Locks {
     }
 }
 
-const IDLE: Budget = Budget { keep_alives: 0, acquires: 0, questions: 0, locks: [0, 0], unlocks: 0, writes: 0 };
+const IDLE: Budget = Budget { keep_alives: 0, acquires: 0, questions: 0, locks: [0, 0], unlocks: 0 };
 /// A client that may renew its leases once.
 const SILENT: Budget = Budget { keep_alives: 1, ..IDLE };
 /// A client that locks only through the leader.
@@ -152,17 +139,14 @@ const REGAINED: Locks = Locks { budgets: [Budget { questions: 2, ..LOCKER }, REM
 /// Two lock owners share a client.
 const OWNERS: Locks = Locks { budgets: [Budget { locks: [2, 1], unlocks: 1, ..HOLDER }, REMOTE], ..REGAINED };
 
-/// The holder may stay silent until its lease is revoked.
-const REVOKED: Locks = Locks { budgets: [SILENT, LOCKER], locked: true, sequential: true, ticks: 2, ..REGAINED };
+/// The holder may stay silent until it expires.
+const EXPIRED: Locks = Locks { budgets: [SILENT, LOCKER], locked: true, sequential: true, ticks: 2, ..REGAINED };
 
-/// Like `REVOKED`, with a leader change.
-const FAILOVER: Locks = Locks { failovers: 1, ..REVOKED };
+/// Like `EXPIRED`, with a leader change.
+const FAILOVER: Locks = Locks { failovers: 1, ..EXPIRED };
 
-/// The holder is evicted before or after its lease is revoked.
-const EVICTED: Locks = Locks { evicts: true, ..REVOKED };
-
-/// The other client also writes without the lock.
-const WRITTEN: Locks = Locks { budgets: [SILENT, Budget { writes: 1, ..LOCKER }], ..REVOKED };
+/// The holder may be evicted before it expires.
+const EVICTED: Locks = Locks { evicts: true, ..EXPIRED };
 
 #[test]
 fn locks_exclude_each_other_while_the_lease_moves() {
@@ -172,9 +156,8 @@ fn locks_exclude_each_other_while_the_lease_moves() {
 }
 
 #[test]
-fn locks_exclude_each_other_after_a_revocation() {
-    check::holds("locks: a revocation", REVOKED);
-    check::holds("locks: a write breaks the claim", WRITTEN);
+fn locks_exclude_each_other_after_an_expiry() {
+    check::holds("locks: a silent holder", EXPIRED);
 }
 
 #[test]
@@ -195,11 +178,7 @@ fn each_rule_of_local_locks_is_needed() {
         (REGAINED, Without::LatestAnswer, ONE_HOLDER),
         (OWNERS, Without::Report, ONE_HOLDER),
         (RIVALS, Without::Rejection, ONE_HOLDER),
-        (REVOKED, Without::ClaimIsLock, ONE_HOLDER),
-        (REVOKED, Without::ClaimPreventsLease, ONE_HOLDER),
-        (REVOKED, Without::Expiry, LEASED),
-        (REVOKED, Without::NoRenewalUnderClaim, LEASED),
-        (WRITTEN, Without::BrokenClaimPreventsLease, ONE_HOLDER),
+        (EXPIRED, Without::Expiry, LEASED),
     ] {
         check::breaks(&format!("{without:?}"), Locks { without, ..model }, property);
     }

@@ -101,6 +101,6 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, command: Command, 
             mount.keeper = Keeper::Cluster;
             mount.owners[owner].take_if(|_| !is_granted);
         }
-        Command::Write | Command::Unlock(_) => {}
+        Command::Unlock(_) => {}
     }
 }

@@ -3,8 +3,7 @@
 //! application's lock never does, as when it covers a wider range.
 //!
 //! These properties must always hold:
-//! - *a refusal has a reason*: the request is refused only if the holder is silent, and its lock is still retained.
-//! - *no request times out*, although the call timeout is not longer than the lock timeout.
+//! - *no request is refused*: it waits until the holder has stored its changes, or has been silent until its expiry.
 //! - *a grant follows the changes*: the lock is not granted while it is retained.
 
 use stateright::{Model, Property};
@@ -17,8 +16,6 @@ enum Without {
     Nothing,
     /// The state machine hands a request back to the leader if only retained locks block it.
     Repetition,
-    /// The leader stops waiting for a silent holder well before the call timeout.
-    EarlyRefusal,
     /// A retained lock blocks other sessions.
     Retention,
 }
@@ -27,12 +24,9 @@ enum Without {
 enum Request {
     #[default]
     Checking,
-    Proposed {
-        behind: bool,
-    },
+    Proposed,
     Granted,
     Refused,
-    TimedOut,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -47,6 +41,8 @@ enum Step {
     /// The holder's application unlocks, and has unstored changes.
     Retain,
     FallSilent,
+    /// The silent holder loses its locks.
+    Expire,
     /// The leader's release check ends. A holder that responds has stored its changes.
     Check,
     Apply,
@@ -54,8 +50,7 @@ enum Step {
 
 struct Retention(Without);
 
-const REASON: &str = "a refusal has a reason";
-const ANSWERED: &str = "no request times out";
+const WAITS: &str = "no request is refused";
 const FOLLOWS: &str = "a grant follows the changes";
 
 impl Model for Retention {
@@ -69,11 +64,13 @@ impl Model for Retention {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         steps.push(match state.request {
             Request::Checking => Step::Check,
-            Request::Proposed { .. } => Step::Apply,
-            Request::Granted | Request::Refused | Request::TimedOut => return,
+            Request::Proposed => Step::Apply,
+            Request::Granted | Request::Refused => return,
         });
         if !state.is_silent {
             steps.extend([Step::Retain, Step::FallSilent]);
+        } else {
+            steps.push(Step::Expire);
         }
     }
 
@@ -82,12 +79,9 @@ impl Model for Retention {
         match step {
             Step::Retain => next.is_retained = true,
             Step::FallSilent => next.is_silent = true,
-            Step::Check => {
-                next.is_retained &= state.is_silent;
-                let waits = next.is_retained && self.0 == Without::EarlyRefusal;
-                next.request = if waits { Request::TimedOut } else { Request::Proposed { behind: next.is_retained } };
-            }
-            Step::Apply if state.request == (Request::Proposed { behind: true }) => next.request = Request::Refused,
+            Step::Expire => next.is_retained = false,
+            Step::Check if state.is_silent && state.is_retained => return None,
+            Step::Check => (next.is_retained, next.request) = (false, Request::Proposed),
             Step::Apply if !state.is_retained || self.0 == Without::Retention => next.request = Request::Granted,
             Step::Apply if self.0 == Without::Repetition => next.request = Request::Refused,
             Step::Apply => next.request = Request::Checking,
@@ -97,23 +91,17 @@ impl Model for Retention {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(REASON, |_, state: &State| {
-                state.request != Request::Refused || (state.is_silent && state.is_retained)
-            }),
-            Property::always(ANSWERED, |_, state: &State| state.request != Request::TimedOut),
+            Property::always(WAITS, |_, state: &State| state.request != Request::Refused),
             Property::always(FOLLOWS, |_, state: &State| state.request != Request::Granted || !state.is_retained),
             Property::sometimes("granted", |_, state: &State| state.request == Request::Granted),
-            Property::sometimes("refused", |_, state: &State| state.request == Request::Refused),
         ]
     }
 }
 
 #[test]
-fn a_retained_lock_delays_a_request_and_refuses_it_only_for_a_silent_holder() {
+fn a_retained_lock_delays_a_request_and_never_refuses_it() {
     check::holds("locks: a retained lock", Retention(Without::Nothing));
-    for (without, property) in
-        [(Without::Repetition, REASON), (Without::EarlyRefusal, ANSWERED), (Without::Retention, FOLLOWS)]
-    {
+    for (without, property) in [(Without::Repetition, WAITS), (Without::Retention, FOLLOWS)] {
         check::breaks(&format!("{without:?}"), Retention(without), property);
     }
 }

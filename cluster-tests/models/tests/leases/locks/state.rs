@@ -19,8 +19,6 @@ pub(super) struct Budget {
     /// The number of lock requests of each lock owner.
     pub(super) locks: [u8; 2],
     pub(super) unlocks: u8,
-    /// The number of unbuffered writes, which ignore the lock.
-    pub(super) writes: u8,
 }
 
 /// A mutation. The numbers identify lock owners of the sender.
@@ -28,7 +26,6 @@ pub(super) struct Budget {
 pub(super) enum Command {
     Acquire,
     GiveUp,
-    Write,
     Lock(usize),
     /// A `SetLock` for a lock that was granted locally.
     Report(usize),
@@ -70,13 +67,6 @@ pub(super) struct LockCheck {
     pub(super) number: u8,
     /// The leader's answer.
     pub(super) is_free: Option<bool>,
-}
-
-/// What other sessions have done since a lease was revoked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Claim {
-    pub(super) was_written: bool,
-    pub(super) was_leased: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -121,11 +111,10 @@ impl Mount {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Cluster {
     pub(super) now: Duration,
-    /// The state machine: the holder of the lease, the mount and the owner of the recorded lock, the claims, and the
-    /// sessions that have ended.
+    /// The state machine: the holder of the lease, the mount and the owner of the recorded lock, and the sessions
+    /// that have ended.
     pub(super) holder: Option<usize>,
     pub(super) lock: Option<(usize, usize)>,
-    pub(super) claims: [Option<Claim>; 2],
     pub(super) ended: [bool; 2],
     /// The leader's term and lease table.
     pub(super) term: u64,
@@ -158,7 +147,7 @@ impl Cluster {
             (mounts[0].keeper, mounts[0].owners[0]) = (Keeper::Mount, Some(Grant::Local));
         }
         let holder = model.held.then_some(0);
-        Self { now, holder, lock: None, claims: [None; 2], ended: [false; 2], term: 1, table, mounts }
+        Self { now, holder, lock: None, ended: [false; 2], term: 1, table, mounts }
     }
 
     /// Returns whether a client may use its exclusive lease now.

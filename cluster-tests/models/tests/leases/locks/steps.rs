@@ -2,7 +2,7 @@
 
 use super::state::{Cluster, Command, Keeper, Stage};
 use super::{Locks, Without, leader, mount};
-use crate::leases::state::{inode, rules, session};
+use crate::leases::state::{rules, session};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -12,18 +12,14 @@ pub(super) enum Step {
     Failover,
     /// An administrator evicts a mount.
     Evict { mount: usize },
-    /// The session of an evicted mount is ended.
+    /// The leader checks whether a mount has been silent for long, because a request waits for its lease.
+    Expire { mount: usize },
+    /// The session of an evicted or expired mount loses its lease and its lock.
     EndSession { mount: usize },
-    /// The leader decides whether to revoke a recalled lease.
-    BeginRevocation { mount: usize },
-    /// The revocation is applied.
-    Revoke { mount: usize },
     /// A mount renews its leases.
     KeepAlive { mount: usize },
     /// A mount requests the exclusive lease.
     Acquire { mount: usize },
-    /// A mount sends an unbuffered write.
-    Write { mount: usize },
     /// A mount asks whether the file has a lock.
     Ask { mount: usize },
     /// The leader answers the question.
@@ -36,7 +32,7 @@ pub(super) enum Step {
     Unlock { mount: usize, owner: usize },
     /// A mount leaves the locks to the cluster, because of a recall, an expiry or a waiting application.
     Report { mount: usize },
-    /// A mount releases its lease or its claim.
+    /// A mount releases its lease.
     GiveUp { mount: usize },
     /// Recalls arrive.
     TakeRecalls { mount: usize },
@@ -55,6 +51,9 @@ pub(super) fn possible(model: &Locks, cluster: &Cluster, steps: &mut Vec<Step>) 
     if model.evicts && cluster.table.is_live(session(0)) {
         steps.push(Step::Evict { mount: 0 });
     }
+    if cluster.table.is_live(session(0)) && cluster.table.blocking_since(session(0)).is_some() {
+        steps.push(Step::Expire { mount: 0 });
+    }
     for mount in 0..2 {
         of_sessions(cluster, mount, steps);
         of_messages(cluster, mount, steps);
@@ -67,11 +66,6 @@ fn of_sessions(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
     let has_effect = !cluster.now.is_zero() || cluster.term > 1;
     if has_effect && cluster.mounts[mount].budget.keep_alives > 0 && cluster.table.is_live(session(mount)) {
         steps.push(Step::KeepAlive { mount });
-    }
-    if cluster.table.is_revoking(session(mount)) {
-        steps.push(Step::Revoke { mount });
-    } else if cluster.table.is_recalling(session(mount), inode(0)) {
-        steps.push(Step::BeginRevocation { mount });
     }
     if leader::may_end(cluster, mount) {
         steps.push(Step::EndSession { mount });
@@ -99,10 +93,7 @@ fn of_lease(model: &Locks, cluster: &Cluster, mount: usize, steps: &mut Vec<Step
     let state = &cluster.mounts[mount];
     let is_next = !model.sequential || (state.commands.is_empty() && state.budget.locks[0] > 0);
     let may_ask = state.exclusive.may_ask(cluster.now) && !state.has_sent(Command::Acquire);
-    if state.budget.writes > 0 {
-        // The write comes first, because a later one could be buffered.
-        steps.push(Step::Write { mount });
-    } else if state.budget.acquires > 0 && may_ask && is_next {
+    if state.budget.acquires > 0 && may_ask && is_next {
         steps.push(Step::Acquire { mount });
     }
     let is_reported = state.keeper == Keeper::Cluster || model.without == Without::Report;
@@ -130,7 +121,7 @@ fn of_lock(model: &Locks, cluster: &Cluster, mount: usize, steps: &mut Vec<Step>
         Keeper::Mount => is_unlocked && cluster.may_grant(model, mount),
         keeper => keeper == Keeper::Cluster || model.without == Without::WaitForAnswer,
     };
-    let waits = model.sequential && (state.budget.writes > 0 || !state.commands.is_empty());
+    let waits = model.sequential && !state.commands.is_empty();
     for owner in 0..2 {
         let is_busy = waits || state.has_sent(Command::Lock(owner)) || state.has_sent(Command::Unlock(owner));
         match state.owners[owner] {
@@ -146,27 +137,22 @@ pub(super) fn take(model: &Locks, cluster: &mut Cluster, step: Step) {
     match step {
         Step::Tick => {
             cluster.now += rules().exclusive;
-            leader::keep_alive(model, cluster, 1);
+            leader::keep_alive(cluster, 1);
         }
         Step::Failover => leader::failover(cluster),
         Step::Evict { mount } => _ = cluster.table.begin_ending(session(mount)),
         Step::EndSession { mount } => leader::end_session(cluster, mount),
-        Step::BeginRevocation { mount } => _ = cluster.table.begin_revocation(session(mount), 1, cluster.now),
-        Step::Revoke { mount } => leader::revoke(cluster, mount),
+        Step::Expire { mount } => _ = cluster.table.begin_expiry(session(mount), false, cluster.now),
         Step::KeepAlive { mount } => {
             cluster.mounts[mount].budget.keep_alives -= 1;
-            leader::keep_alive(model, cluster, mount);
+            leader::keep_alive(cluster, mount);
         }
         Step::Acquire { mount } => {
             cluster.mounts[mount].budget.acquires -= 1;
             cluster.mounts[mount].set_stage(Command::Acquire, Stage::Sent);
         }
-        Step::Write { mount } => {
-            cluster.mounts[mount].budget.writes -= 1;
-            cluster.mounts[mount].set_stage(Command::Write, Stage::Sent);
-        }
         Step::Ask { mount } => mount::ask(model, &mut cluster.mounts[mount]),
-        Step::AnswerQuestion { mount, index } => leader::answer_question(model, cluster, mount, index),
+        Step::AnswerQuestion { mount, index } => leader::answer_question(cluster, mount, index),
         Step::TakeAnswer { mount, index } => mount::take_answer(model, &mut cluster.mounts[mount], index),
         Step::Lock { mount, owner } => mount::lock(&mut cluster.mounts[mount], owner),
         Step::Unlock { mount, owner } => mount::unlock(&mut cluster.mounts[mount], owner),

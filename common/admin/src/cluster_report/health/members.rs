@@ -52,7 +52,7 @@ fn is_idle_command(session: &SessionReport) -> bool {
     session.open_files == 0 && label.is_some_and(|label| !label.starts_with("receive-"))
 }
 
-/// Reports clients that are unresponsive or whose process has died.
+/// Reports clients that are unresponsive, that keep others waiting, or whose process has died.
 pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
     let is_silent = |silent_ms: Option<u64>| silent_ms.is_some_and(|silent| silent > UNRESPONSIVE_MS);
     let silent = report.sessions.iter().filter(|session| is_silent(session.silent_ms));
@@ -63,10 +63,26 @@ pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
         let longest_ms = report.sessions.iter().filter_map(|session| session.silent_ms).max().unwrap_or(0);
         let left = duration(SESSION_TIMEOUT.as_secs().saturating_sub(longest_ms / 1000));
         let action = format!(
-            "check that machine and its network. With the default timeout, the session expires in {left}; `cairnctl \
-             session evict --session N` ends it now, but the client then loses its buffered changes"
+            "check that machine and its network. With the default timeout, the session expires in {left} or later; \
+             `cairnctl session evict --session N` ends it now, but the client then loses its buffered changes"
         );
         findings.push(Finding::new("mount-silent", severity, silent, text, action));
+    }
+    let is_blocking = |session: &&SessionReport| session.blocking_ms.is_some() && !is_silent(session.silent_ms);
+    let blocking = report.sessions.iter().filter(is_blocking);
+    if let Some(longest) = blocking.clone().max_by_key(|session| session.blocking_ms) {
+        let clients = Vec::from_iter(blocking.map(|session| Printable(&session.client).to_string()));
+        let time = duration(longest.blocking_ms.unwrap_or(0) / 1000);
+        let text = format!(
+            "the client {} responds, but has kept other clients waiting for a lease for {time}.",
+            some_of(&clients)
+        );
+        let action = format!(
+            "the client's log says why it cannot store its changes. If that cannot be repaired, {} ends the wait, but \
+             the client then loses its buffered changes and its locks",
+            report.command(&format!("session evict --session {}", longest.session))
+        );
+        findings.push(Finding::new("mount-blocking", Severity::Affected, clients, text, action));
     }
     let dead = report.mounts.iter().flatten().filter(|mount| mount.state == "dead");
     for mount in dead {

@@ -175,8 +175,22 @@ fn cases() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     case("degraded", "certificate-refused", &|r| r.certificates = Some(vec![certificate("mount", -1)]));
     case("degraded", "mount-silent", &|r| {
         let client = "host:/mnt".into();
-        r.sessions = vec![SessionReport { session: 1, client, silent_ms: Some(9000), open_files: 0, program: None }];
+        r.sessions = vec![SessionReport {
+            session: 1,
+            client,
+            silent_ms: Some(9000),
+            open_files: 0,
+            blocking_ms: None,
+            program: None,
+        }];
     });
+    for (verdict, id, silent_ms) in [("affected", "mount-blocking", 5000), ("degraded", "mount-silent", 5001)] {
+        case(verdict, id, &|r| {
+            let (client, silent_ms, blocking_ms) = ("host:/mnt".into(), Some(silent_ms), Some(46_000));
+            r.sessions =
+                vec![SessionReport { session: 1, client, silent_ms, open_files: 1, blocking_ms, program: None }];
+        });
+    }
     case("affected", "mount-dead", &|r| {
         let path = PathBuf::from("/mnt/a");
         r.mounts = Some(vec![MountReport { name: "mount1".into(), path, state: "dead", pid: None }]);

@@ -137,7 +137,14 @@ fn a_new_cluster_is_told_to_join_more_machines() {
 fn other_waits_say_how_long_they_take() {
     let client = "host:/mnt".into();
     let mut report = well();
-    report.sessions = vec![SessionReport { session: 1, client, silent_ms: Some(9000), open_files: 0, program: None }];
+    report.sessions = vec![SessionReport {
+        session: 1,
+        client,
+        silent_ms: Some(9000),
+        open_files: 0,
+        blocking_ms: None,
+        program: None,
+    }];
     (report.nodes[1].lag_entries, report.nodes[2].state) = (Some(100_000), "starting");
     (report.nodes[5].state, report.availability.as_mut().unwrap().unwritable_partitions) = ("degraded", 1);
     assert_says(&report, "mount-silent", &["expires in 5 minutes", "session evict"], &[]);

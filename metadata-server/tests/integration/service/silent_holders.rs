@@ -1,16 +1,18 @@
-//! The leader takes single exclusive leases away from a holder that does not release them, in paused time.
+//! A request waits for an exclusive lease until its holder releases it or has been silent for the lease timeout, in
+//! paused time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_meta::lease::LeaseRules;
-use cairn_meta::service::ServiceTimings;
-use cairn_proto::ids::InodeId;
+use cairn_meta::namespace::command::Action;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf};
-use cairn_proto::protocol::metadata::{Mutation, OpenMode};
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::protocol::{FsError, Role};
-use tokio::time::Instant;
+use cairn_proto::typed;
+use tokio::time::{Instant, sleep};
 
 use super::support::{Cluster, Mount, quick, until, write};
 
@@ -34,8 +36,27 @@ async fn release(mount: &Arc<Mount>, inode: InodeId) {
     mount.recall_done(ticket, false).await;
 }
 
+async fn takes_lock(mount: &Mount, inode: InodeId) -> bool {
+    let owner = LockOwner { kind: LockKind::Posix, id: 1 };
+    let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 1 };
+    mount.mutate(Mutation::SetLock { lock, ticket: 0, behind: false }).await == Ok(MutationResult::Done)
+}
+
+/// Repeats a query for some seconds, and returns whether it still waits.
+async fn waits(mount: &Mount, inode: InodeId, seconds: u32) -> bool {
+    let query = MetadataRequest::Query { session: mount.session, query: Query::Attributes { inode }, lease: false };
+    let (request, end) = (RequestId::random(), Instant::now() + seconds * SECOND);
+    while Instant::now() < end {
+        if mount.client.attempt(request, &query).await.unwrap() != MetadataReply::Busy {
+            return false;
+        }
+        sleep(SECOND / 2).await;
+    }
+    true
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_silent_holder_loses_only_the_disputed_lease_and_stores_its_data_later() {
+async fn a_silent_holder_loses_all_its_leases_and_stores_its_data_later() {
     for fails_over in [false, true] {
         let (mut cluster, [frozen, reader]) = Cluster::with_mounts(3, quick(), ["frozen", "reader"]).await;
         let (_alive, obeys) = (reader.beat(), frozen.obey(false));
@@ -45,48 +66,63 @@ async fn a_silent_holder_loses_only_the_disputed_lease_and_stores_its_data_later
         let start = Instant::now();
         assert_eq!(renewed_for(&frozen).await, 10_000);
         assert_eq!(reader.size(disputed).await, 0);
-        assert!((10 * SECOND..11 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
-        assert!(!holds(&cluster, &frozen, "disputed").await && holds(&cluster, &frozen, "other").await);
+        assert!((10 * SECOND..12 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert!(!holds(&cluster, &frozen, "disputed").await && !holds(&cluster, &frozen, "other").await);
         if fails_over {
             cluster.stop_node(cluster.leader().await).await;
         }
-        assert_eq!(renewed_for(&frozen).await, 0, "the client still takes its claim for a lease");
-        frozen.mutate(write(disputed, b"kept")).await.unwrap();
-        release(&frozen, disputed).await;
-        assert_eq!(renewed_for(&frozen).await, 10_000);
+        assert!(frozen.keep_alive().await.is_err(), "the client must resume its session");
+        let resumed = frozen.resume().await.unwrap();
+        resumed.mutate(write(disputed, b"kept")).await.unwrap();
         assert_eq!(reader.size(disputed).await, 4);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_renews_has_the_recall_timeout() {
-    let leases = LeaseRules { release: 20 * SECOND, ..LeaseRules::default() };
-    let (_cluster, [deaf, reader]) =
-        Cluster::with_mounts(1, ServiceTimings { leases, ..quick() }, ["deaf", "reader"]).await;
-    let _alive = (deaf.beat(), reader.beat());
-    let inode = deaf.create("file", Some(OpenMode::Write)).await;
-    let start = Instant::now();
-    assert_eq!(reader.size(inode).await, 0);
-    assert!((20 * SECOND..21 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
-    assert_eq!(renewed_for(&deaf).await, 0);
+async fn a_holder_that_responds_never_expires_and_is_named_in_the_status() {
+    let (cluster, [slow, reader]) = Cluster::with_mounts(1, quick(), ["slow", "reader"]).await;
+    let (_alive, admin) = ((slow.beat(), reader.beat()), cluster.client(Role::Admin, "root"));
+    let inode = slow.create("file", Some(OpenMode::Write)).await;
+    let blocking = async || {
+        let sessions = admin.report(typed!(AdminRequest::Status)).await.sessions;
+        Vec::from_iter(sessions.iter().filter(|it| it.blocking_ms.is_some()).map(|it| it.session))
+    };
+    for (seconds, named) in [(8, vec![]), (3, vec![slow.session]), (130, vec![slow.session])] {
+        assert!(waits(&reader, inode, seconds).await);
+        assert_eq!(blocking().await, named);
+    }
+    assert_eq!(renewed_for(&slow).await, 10_000);
+    slow.mutate(write(inode, b"kept")).await.unwrap();
+    release(&slow, inode).await;
+    assert_eq!((reader.size(inode).await, blocking().await), (4, vec![]));
 }
 
+/// The margin is a quarter of the lease timeout.
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_has_returned_keeps_its_other_leases_while_it_has_a_claim() {
-    let (_cluster, [holder, reader]) = Cluster::with_mounts(1, quick(), ["holder", "reader"]).await;
-    let (_alive, obeys) = (reader.beat(), holder.obey(false));
-    let revoked = holder.create("revoked", Some(OpenMode::Write)).await;
-    let other = holder.create("other", Some(OpenMode::Write)).await;
-    drop(obeys);
-    assert_eq!(reader.size(revoked).await, 0);
-    assert_eq!(renewed_for(&holder).await, 0);
-    let _returned = holder.beat();
-    let (size, ()) = tokio::join!(reader.size(other), async {
-        tokio::time::sleep(15 * SECOND).await;
-        holder.mutate(write(other, b"kept")).await.unwrap();
-        release(&holder, other).await;
-    });
-    assert_eq!(size, 4);
+async fn clients_that_were_cut_off_together_lose_nothing_to_the_first_that_returns() {
+    for (seconds, is_in_time) in [(2, true), (5, false)] {
+        let (_cluster, [holder, first]) = Cluster::with_mounts(1, quick(), ["holder", "first"]).await;
+        let locked = holder.create("locked", Some(OpenMode::Read)).await;
+        let leased = holder.create("leased", Some(OpenMode::Write)).await;
+        assert!(takes_lock(&holder, locked).await);
+        sleep(600 * SECOND).await;
+        let _alive = first.beat();
+        assert!(!takes_lock(&first, locked).await);
+        assert_eq!(waits(&first, leased, seconds).await, is_in_time);
+        assert_eq!(holder.keep_alive().await.is_ok(), is_in_time);
+    }
+}
+
+/// Earlier releases revoked single leases, so their state can have a claim of a session that is being served.
+#[tokio::test(start_paused = true)]
+async fn the_claim_of_an_earlier_release_counts_as_a_lock_until_its_session_expires() {
+    let (cluster, [old, other]) = Cluster::with_mounts(1, quick(), ["old", "other"]).await;
+    let inode = old.create("file", Some(OpenMode::Write)).await;
+    let _alive = other.beat();
+    cluster.propose(Action::RevokeLeases { session: old.session, inodes: vec![inode] }).await;
+    assert!(!takes_lock(&other, inode).await);
+    sleep(11 * SECOND).await;
+    assert!(takes_lock(&other, inode).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +132,7 @@ async fn a_conflict_is_an_error_and_leaves_the_newer_data() {
     let inode = frozen.create("file", Some(OpenMode::Write)).await;
     other.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
     other.mutate(write(inode, b"newer")).await.unwrap();
-    assert_eq!(frozen.mutate(write(inode, b"old")).await, Err(FsError::Conflict));
+    assert_eq!(frozen.resume().await.unwrap().mutate(write(inode, b"old")).await, Err(FsError::Conflict));
     assert_eq!(other.size(inode).await, 5);
 }
 
@@ -106,9 +142,9 @@ async fn the_time_without_a_quorum_does_not_count_against_a_holder() {
     let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let (size, ()) = tokio::join!(reader.size(inode), async {
-        tokio::time::sleep(SECOND).await;
+        sleep(SECOND).await;
         cluster.lose_quorum_for(13 * SECOND).await;
-        tokio::time::sleep(5 * SECOND).await;
+        sleep(5 * SECOND).await;
         assert!(holds(&cluster, &holder, "file").await);
         assert_eq!(renewed_for(&holder).await, 10_000);
         holder.mutate(write(inode, b"kept")).await.unwrap();

@@ -225,11 +225,12 @@ impl Reporter {
                 tracing::warn!(disk = %slot.uuid, %error, "the server continues without a disk");
             }
             let Ok(Some(report)) = state else { continue };
-            if report.failure.is_none() && slot.is_unannounced() {
-                continue;
-            }
             if report.failure.is_none() && omitted.remove(&disk) {
                 tracing::info!(disk = %slot.uuid, "the disk responds again");
+            }
+            // Such a disk must not count as hanging, because it is announced only after a heartbeat.
+            if report.failure.is_none() && slot.is_unannounced() {
+                continue;
             }
             disks.push(report);
             let Some(store) = slot.store() else { continue };

@@ -177,9 +177,10 @@ impl Suspension {
                 continue;
             }
             let present = present.map(|it| (it.grant, it.is_manager, it.is_gateway));
+            // After a recovery, another directory may get the number of a lost one, or may have got it already.
+            let may_be_reused = self.has_ended && !self.is_restore;
             let grant = match *grant {
-                // The directory was lost, and after a recovery another one may get its number.
-                Some(Grant { folder, .. }) if read::inode(view, folder)?.is_none() => {
+                Some(Grant { folder, .. }) if may_be_reused || read::inode(view, folder)?.is_none() => {
                     grant.filter(|_| present.is_some_and(|it| it.0 == *grant))
                 }
                 grant => grant,
@@ -228,7 +229,9 @@ fn missing_records(view: &dyn ReadView, list: &AccessList, adds_keys: bool) -> R
             }
             AccessEntry::Key(new) if new.is_revoked || adds_keys => {
                 let old = read::plain::<RecordedKey>(view, &keys::recorded_key(&new.key))?;
-                if old.is_none_or(|old| new.is_revoked && !old.is_revoked) {
+                if old.is_none_or(|old| new.is_revoked && !old.is_revoked)
+                    && (new.is_revoked || !lacks_revocation(view, list, &new.key)?)
+                {
                     missing.push(entry.clone());
                 }
             }
@@ -236,6 +239,20 @@ fn missing_records(view: &dyn ReadView, list: &AccessList, adds_keys: bool) -> R
         }
     }
     Ok(missing)
+}
+
+/// Returns whether the state has a revocation of the key's name that the list lacks. A record of the key would override
+/// that revocation.
+fn lacks_revocation(view: &dyn ReadView, list: &AccessList, key: &NamedKey) -> Result<bool, StorageError> {
+    let own = read::plain::<RevokedCertificates>(view, &keys::revoked(key.role, &key.name))?;
+    let Some(own) = own else { return Ok(false) };
+    let covers = |entry: &AccessEntry| match entry {
+        AccessEntry::Revocation(it) => {
+            it.role == key.role && it.name == key.name && it.valid_from_s >= own.valid_from_s
+        }
+        _ => false,
+    };
+    Ok(!list.entries().iter().any(covers))
 }
 
 /// Suspends access in a state that stems from this lineage.

@@ -102,6 +102,7 @@ mod tests {
         let list = AccessList::new(changes, RecordPolicy::Required, entries);
         write_access_list(&list, CLUSTER, &data.path().join(ACCESS_FILE)).unwrap();
         recover_alone(data.path(), member(1)).await.unwrap();
+        assert!(!node_identity::is_of_earlier_release(data.path()).unwrap(), "no earlier release can read the log");
         let is_purged = open(data.path(), 1).1.get_log_state().await.unwrap().last_purged_log_id.is_some();
         let options = GroupOptions {
             data: data.path().to_owned(),

@@ -50,6 +50,11 @@ pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<Lo
     let Remains { log, end, last, time } = examine(data, Some(member.node))?;
     // The checkpoint belongs to the old group.
     checkpoint::discard(data)?;
+    // No earlier release can read the command below, so there must be no way back to one.
+    if matches!(node_identity::is_of_earlier_release(data), Ok(true)) {
+        let (identity, _) = node_identity::load(data).map_err(io::Error::other)?;
+        node_identity::write_identity(data, &identity).map_err(io::Error::other)?;
+    }
     let mut log = match log {
         Some(log) => RaftLog::open_examined(log)?,
         None => replace_log(data, last).await?,

@@ -232,6 +232,30 @@ fn a_recovery_suspends_access_and_skips_no_ids() {
 }
 
 #[test]
+fn a_list_admits_no_key_whose_name_was_revoked_without_its_knowledge() {
+    let mut lost = cluster();
+    let mut machine = restore(&lost);
+    revoke(&mut lost, Role::Mount, "rejoined");
+    let names = ["joined", "rejoined"];
+    for name in names {
+        record(&mut lost, Role::Mount, name);
+        revoke(&mut machine, Role::Mount, name);
+    }
+    merge(&mut machine, "a", &list(&lost));
+    assert_eq!(names.map(|name| admit(&machine, Role::Mount, name)), [Err(NotAdmitted::Revoked), Ok(())]);
+}
+
+#[test]
+fn a_late_list_grants_no_directory_after_a_recovery() {
+    let (mut machine, mut lost) = (cluster(), cluster());
+    grant(&mut lost, "changed", Some(READ_ONLY));
+    machine.act(Action::ChangeSuspension(SuspensionChange::Begin { lineage: 0 }));
+    end(&mut machine, &["a", "b"]);
+    merge(&mut machine, "c", &list(&lost));
+    assert_eq!(["kept", "changed"].map(|name| list(&machine).grant_of(name)), [Some(Grant::ALL), None]);
+}
+
+#[test]
 fn a_second_restore_skips_the_ids_of_the_first() {
     let lost = cluster();
     let [mut first, mut second] = [restore(&lost), restore(&lost)];

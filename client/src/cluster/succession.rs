@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::transport::Transport;
-use cairn_proto::ids::{InodeId, LeaseGeneration};
+use cairn_proto::ids::{InodeId, LeaseGeneration, SlotId};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, MutationAttempt, MutationResult, Stamp};
 use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::protocol::write_reserve::ReserveReport;
@@ -16,7 +16,7 @@ use cairn_proto::{codec, typed};
 use super::channel::Channel;
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use crate::handover::{Fate, Outcome, Remains, SessionKey};
+use crate::handover::{Fate, Outcome, Remains, SentBatch, SessionKey};
 
 /// The delay before the leader is asked again for an outcome, if it was busy.
 const BUSY_DELAY: Duration = Duration::from_millis(100);
@@ -57,6 +57,12 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
                     Fate::Applied(result) => sent.set(Fate::Applied(seen_from(former.session.root, &result)?)),
                     Fate::NotApplied => sent.set(Fate::NotApplied),
                     Fate::Open(_) => {}
+                }
+            }
+            if let Some(SentBatch { slot, sequence, .. }) = former.progress.sent() {
+                let stamp = Stamp { session: former.session.id, epoch: resumed.epoch, slot: SlotId(slot), sequence };
+                if let Fate::Applied(MutationResult::BatchUndone { .. }) = fate_of(channel, &resumed, stamp).await? {
+                    former.progress.settle(0);
                 }
             }
             former.progress.resume(&resumed);

@@ -17,6 +17,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::delegations::Delegations;
 use super::router::Router;
 use super::shared::Shared;
 use crate::cluster::ClientError;
@@ -40,6 +41,7 @@ component! {
     /// Records reads and sends their access times. The unsent access times themselves are in the lease cache.
     pub struct AccessTimes {
         shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
         router: Arc<Router>,
     } with {
         waiting_since: Mutex<Option<Instant>> = Mutex::default(),
@@ -117,12 +119,17 @@ impl AccessTimes {
         if !is_due {
             return;
         }
+        // The log may wait for a flush, and that flush for the lock.
+        drop(self.delegations.store_whole_log().await);
         let _sending = self.sending.lock().await;
         // All earlier access times have been sent or are about to be sent.
         *self.waiting_since.lock() = None;
         // This call sends only the access times that are pending now. If it also sent the times of later reads, a busy
         // reader could keep the call running forever under `strictatime`.
-        let unsent = self.shared.leases.lock().accesses().first(usize::MAX);
+        let mut unsent = self.shared.leases.lock().accesses().first(usize::MAX);
+        if unsent.extract_if(.., |(inode, _)| self.delegations.has_unsent(*inode)).count() > 0 {
+            self.note();
+        }
         for accesses in unsent.chunks(tunables().leases_per_message) {
             match self.send(accesses).await {
                 Ok(()) => self.shared.leases.lock().accesses().sent(accesses),

@@ -10,12 +10,10 @@ use tokio::sync::{Mutex, oneshot, watch};
 
 use super::delegations::Delegations;
 use super::shared::Shared;
-use super::writeback::Writeback;
+use super::writeback::{STUCK_AFTER, Writeback};
 
 /// A flush that ends within this time saves the two mutations that retain a lock and release it.
 const BRIEF_WAIT: Duration = Duration::from_millis(200);
-/// A flush is stuck if it has transferred nothing for this time, which covers the failure of a server.
-const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// The pause between a flush that has failed and the next one.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -68,7 +66,7 @@ impl CarriedFlush {
     /// Stores the namespace operations, which need only the leader. This fails only if the session has ended, and the
     /// locks then stay until a successor has stored the log.
     pub(super) async fn store_names(&self) {
-        let _ = self.delegations.store_local_changes().await;
+        let _ = self.delegations.store_local_changes(&[], None).await;
     }
 
     /// Stores all changes that applications have made so far. Returns false if the flush is stuck.

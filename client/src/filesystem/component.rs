@@ -18,6 +18,7 @@ macro_rules! component {
         }
 
         impl $name {
+            #[allow(clippy::too_many_arguments, reason = "each has its own type, so none can be confused")]
             pub(super) fn new($($used: &$used_kind),*) -> std::sync::Arc<Self> {
                 std::sync::Arc::new(Self { $($used: $used.clone(),)* $($($own: $initial,)*)? })
             }

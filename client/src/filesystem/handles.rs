@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::delegation_policy::DelegationPolicy;
+use super::delegations::Delegations;
 use super::locks::Locks;
 use super::registrations::Registrations;
 use super::shared::Shared;
@@ -33,6 +34,7 @@ component! {
     pub struct Handles {
         shared: Arc<Shared>,
         cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
         access_times: Arc<AccessTimes>,
         policy: Arc<DelegationPolicy>,
         registrations: Arc<Registrations>,
@@ -194,7 +196,7 @@ impl Handles {
             // therefore truncate the existing file itself.
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
             self.shared.wait_for_late_pages(shown.inode).await?;
-            shown = self.updates.set_attributes(caller, shown.inode, changes).await?;
+            shown = self.updates.set_by_name(caller, shown.inode, changes).await?;
         }
         Ok((shown, self.add_handle(caller.user(), reference, options, None)?.0))
     }
@@ -301,6 +303,7 @@ impl Handles {
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
             if closed.writable {
+                self.delegations.closed(closed.file(), closed.user(), true);
                 let history = std::mem::take(&mut closed.file().lock().history);
                 self.lone_writes.lock().closed(history);
             }

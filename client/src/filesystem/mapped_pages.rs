@@ -215,7 +215,7 @@ impl MappedPages {
         // The old contents of current pages are not needed, so the pages can replace a block that is lost.
         let (inner, end) = (file.lock(), offset.saturating_add(pages.len() as u64));
         let version = inner.known.version().filter(|_| inner.pages.is_current(&(offset..end)));
-        let extents = version.and_then(|version| inner.extents.lookup(version, offset, end.min(inner.known.size())));
+        let extents = version.and_then(|version| inner.extents.lookup(version, offset, end.min(inner.stored_size())));
         let (version, extents) = version.zip(extents).ok_or(error)?;
         let basis = Basis { version, extents, is_dirty: !inner.shown_bytes(offset, end).is_empty() };
         Ok((Compared { writes: vec![(0, pages.clone())], fills_gaps: true, conflicts: Vec::new() }, basis))

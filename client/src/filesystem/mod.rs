@@ -181,23 +181,25 @@ impl Filesystem {
         });
         let snapshots = SnapshotReader::new(shared.backend.clone(), store_log, data.clone());
         let router = Router::new(&shared, &cache, &delegations);
-        let access_times = AccessTimes::new(&shared, &router);
+        let access_times = AccessTimes::new(&shared, &delegations, &router);
         let lookups = Lookups::new(&shared, &cache, &router, &access_times);
         let directories = Directories::new(&shared, &cache, &router, &access_times, &lookups);
         let policy = DelegationPolicy::new(&shared, &cache, &delegations, &router, &directories);
         let registrations = Registrations::new(&shared, &cache, &delegations, &router, &lookups);
         let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
         let unstored = UnstoredChanges::new(&shared, &delegations, &writeback);
-        let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
+        let updates =
+            Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &registrations, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
         let carried_flush = CarriedFlush::new(&shared, &delegations, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let shared_memory = SharedMemory::new(&shared, &router, &reader);
         let locks = Locks::new(&shared, &delegations, &router, &registrations, &carried_flush, &shared_memory);
-        let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
+        let handles =
+            Handles::new(&shared, &cache, &delegations, &access_times, &policy, &registrations, &updates, &locks);
         let gate = Gate::new(&shared, &handles);
         let stops = Stops::new(&shared, &handles);
-        let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback, &locks);
+        let names = Names::new(&shared, &cache, &delegations, &router, &lookups, &policy, &writeback, &locks);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
@@ -208,6 +210,9 @@ impl Filesystem {
         let resting = Resting::new(&shared, &cache, &delegations, &router, &recalls);
         shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
         keep_running("the flusher", &writeback, writeback::background_flush::run);
+        keep_running("sending the operation log", &delegations, delegations::send_batches);
+        let requested = delegations.requested_flushes();
+        cairn_runtime::task::spawn(writeback::closed_files::run(Arc::downgrade(&writeback), requested));
         cairn_runtime::task::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
         keep_running("releasing idle files", &registrations, registrations::release_idle::run);
         let files = Arc::downgrade(&shared.files);

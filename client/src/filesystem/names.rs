@@ -12,6 +12,7 @@ use cairn_runtime::boxed;
 use super::Caller;
 use super::cache::MetadataCache;
 use super::delegation_policy::DelegationPolicy;
+use super::delegations::Delegations;
 use super::locks::Locks;
 use super::lookups::Lookups;
 use super::router::Router;
@@ -25,6 +26,7 @@ component! {
     pub struct Names {
         shared: Arc<Shared>,
         cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
         router: Arc<Router>,
         lookups: Arc<Lookups>,
         policy: Arc<DelegationPolicy>,
@@ -128,9 +130,10 @@ impl Names {
     }
 
     /// Discards the dirty data of a file whose last name has been removed. The data is discarded only if no application
-    /// on any client has the file open. This condition ensures that the data can never be read.
+    /// on any client has the file open. This condition ensures that the data can never be read. It is kept if
+    /// another name follows its close, because that name may be stored without the removal.
     fn discard_if_unused(&self, inode: InodeId, was_stored: bool) {
-        let Some(file) = self.shared.files.get(inode) else { return };
+        let Some(file) = self.shared.files.get(inode).filter(|_| self.delegations.skip_removed(inode)) else { return };
         {
             let mut inner = file.lock();
             // An open that starts after this check cannot read the incomplete data, because it finds that the file is

@@ -1,7 +1,6 @@
 //! The resources that all components of a file system use. This module contains no file system logic.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use parking_lot::RwLock;
@@ -10,7 +9,6 @@ use tokio::sync::watch;
 
 use super::returned_pages::ReturnedPages;
 use crate::backend::Backend;
-use crate::calls::context::check_deadline;
 use crate::calls::detached_call::Bound;
 use crate::calls::order::Order;
 use crate::cluster::ClientError;
@@ -21,9 +19,6 @@ use crate::lock_table::{LockTable, RecentUnlocks};
 use crate::loss_reports::{self, Loss, SAVE_TIMEOUT, Unsaved};
 use crate::open_files::OpenFiles;
 use crate::settings::MountSettings;
-
-/// The interval at which a change is repeated while a broken claim prevents it.
-const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The connection to the cluster and to the kernel, the settings, and the tables of leases, files and locks.
 pub(super) struct Shared {
@@ -98,13 +93,6 @@ impl Shared {
         self.kernel().await_writebacks().await;
         self.returned_pages.late(inode).ended().await;
         self.sent.all_late().ended().await;
-    }
-
-    /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that
-    /// was buffered under the revoked lease, and refuses both until the recall has ended the claim.
-    pub(super) async fn wait_for_end_of_claim(&self, what: &'static str) -> Result<(), ClientError> {
-        tokio::time::sleep(CLAIM_CHECK_INTERVAL).await;
-        check_deadline(what)
     }
 
     /// Returns the work that saves and reports losses. From this call on, the client keeps their data until it is saved.

@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Filesystem;
-use super::delegations::replay;
 use super::handover::replay::all_losses;
 use super::registrations::release_idle::release_idle;
 use crate::calls::detached_call::{keep, run_detached};
@@ -89,11 +88,12 @@ impl Filesystem {
         if self.delegations.has_unstored_names() {
             // A batch that is in flight returns to the log when the session is no longer used.
             self.shared.backend.metadata().abandon();
-            log = tokio::time::timeout(ATTEMPT_TIMEOUT, self.delegations.stop_log()).await.unwrap_or_default();
+            log =
+                tokio::time::timeout(ATTEMPT_TIMEOUT, self.delegations.stop_log()).await.unwrap_or_default().operations;
             tracing::error!("the last namespace operations could not be stored and are lost");
         }
         let (left, bytes) = self.unstored.give_up();
-        let losses = all_losses(&left, replay::acknowledged(&log));
+        let losses = all_losses(&left, log);
         if !losses.is_empty() {
             let reason = "the client is shutting down";
             loss_reports::report(self.backend(), self.settings(), reason, losses, LAST_SAVE_TIMEOUT).await;

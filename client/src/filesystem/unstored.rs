@@ -13,7 +13,7 @@ use super::delegations::Delegations;
 use super::shared::Shared;
 use super::writeback::{SyncScope, Writeback};
 use crate::cluster::ClientError;
-use crate::handover::{Buffered, BufferedOperation};
+use crate::handover::Buffered;
 use crate::open_files::FileHandle;
 
 component! {
@@ -82,8 +82,8 @@ impl UnstoredChanges {
         if self.shared.files.losses.concerns_mount(caller.user()) { Err(FsError::Io.into()) } else { Ok(()) }
     }
 
-    /// Returns what a successor must store or save. `operations` are those of the log, which the caller has stopped.
-    fn list(&self, operations: Vec<BufferedOperation>) -> Buffered {
+    /// Returns what a successor must store or save. `log` has what is left of the log, which the caller has stopped.
+    fn list(&self, log: Buffered) -> Buffered {
         let Shared { files, locks, unsaved, .. } = &*self.shared;
         Buffered {
             files: files
@@ -91,11 +91,10 @@ impl UnstoredChanges {
                 .into_iter()
                 .filter_map(|file| Some((file.inode, file.lock().buffer.unstored()?)))
                 .collect(),
-            operations,
             locks: locks.held().into_iter().map(|locks| ((locks.inode, locks.owner), locks)).collect(),
             lost_names: files.losses.names(),
             refused: unsaved.all(),
-            returned: Vec::new(),
+            ..log
         }
     }
 
@@ -108,7 +107,7 @@ impl UnstoredChanges {
     /// Returns the data that must be saved if the client stops now, and how many of its bytes are a new loss.
     pub(super) fn give_up(&self) -> (Buffered, u64) {
         let pages = self.shared.returned_pages.all();
-        let mut left = self.list(Vec::new());
+        let mut left = self.list(Buffered::default());
         let pieces = left.files.values().flat_map(|file| &file.writes).chain(pages.values().flatten());
         let bytes = pieces.map(|(_, data)| data.len() as u64).sum();
         pages.into_iter().for_each(|(file, pieces)| left.refused.entry(file).or_default().extend(pieces));

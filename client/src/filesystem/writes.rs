@@ -185,16 +185,8 @@ impl Writer {
         }
         file.lock().history.wrote(data.len());
         let commit = if matches!(write.place, Place::End) { Commit::Append } else { Commit::Plain };
-        loop {
-            let pieces = split(file, [(write.place, data.clone())])?;
-            match self.write_direct(write, (&pieces, commit), failures).await {
-                Err(ClientError::Fs(FsError::Conflict)) => {
-                    check_no_loss(file, failures)?;
-                    self.shared.wait_for_end_of_claim("write").await?;
-                }
-                result => return result,
-            }
-        }
+        let pieces = split(file, [(write.place, data.clone())])?;
+        self.write_direct(write, (&pieces, commit), failures).await
     }
 
     /// Waits for changes that have timed out. They could still change the file's size, or undo a write.
@@ -324,6 +316,7 @@ impl Writer {
     fn buffer(&self, write: Write, data: &[u8], charge: Charge) -> Result<Buffering> {
         let Write { caller, file, place, requires, watched } = write;
         check_deadline("write")?;
+        let locked = matches!(place, Place::End).then(|| self.shared.locks.is_used());
         let (full, is_half_full) = {
             let mut inner = file.lock();
             let time = self.shared.leases.time();
@@ -355,7 +348,7 @@ impl Writer {
                 return Ok(Buffering::MustWait);
             }
             let overwritten = |bytes| self.reservation.charge_acknowledged(bytes);
-            let full = inner.write((offset, data), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
+            let full = inner.write((offset, data, locked), caller.user(), caller.keeps_suid_sgid, charge, overwritten);
             inner.exclusive_lease.buffered(data.len(), time.now);
             (full, inner.buffer.dirty().is_half_full())
         };

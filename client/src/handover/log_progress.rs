@@ -14,8 +14,8 @@ pub(crate) struct LogProgress {
     /// The journal in which the log is kept.
     pub(crate) journal: JournalLink,
     position: Mutex<Position>,
-    /// The epoch in which a successor has resumed the session, and whether the cluster had refused a logged operation.
-    resumed_in: Mutex<Option<(SessionEpoch, bool)>>,
+    /// The epoch in which a successor has resumed the session.
+    resumed_in: Mutex<Option<SessionEpoch>>,
 }
 
 impl LogProgress {
@@ -35,12 +35,12 @@ impl LogProgress {
 
     /// Returns the epoch in which a successor has resumed the session, if one has.
     pub(crate) fn resumed_in(&self) -> Option<SessionEpoch> {
-        self.resumed_in.lock().map(|(epoch, _)| epoch)
+        *self.resumed_in.lock()
     }
 
-    /// Returns whether the cluster refuses all namespace operations that the resumed session replays.
-    pub(crate) fn has_conflict(&self) -> bool {
-        self.resumed_in.lock().is_some_and(|(_, has_conflict)| has_conflict)
+    /// Returns the batch that has no response.
+    pub(crate) fn sent(&self) -> Option<SentBatch> {
+        self.position.lock().sent
     }
 
     /// Records a batch just before it is sent for the first time.
@@ -62,9 +62,8 @@ impl LogProgress {
     /// of its operations. The cluster then refuses all of them again.
     pub(crate) fn resume(&self, resumed: &Resumed) {
         let is_applied = |sent: &SentBatch| resumed.sequences.get(usize::from(sent.slot)) >= Some(&sent.sequence);
-        let sent = self.position.lock().sent;
-        self.settle(sent.filter(|sent| is_applied(sent) && !resumed.has_conflict).map_or(0, |sent| sent.up_to));
-        *self.resumed_in.lock() = Some((resumed.epoch, resumed.has_conflict));
+        self.settle(self.sent().filter(|sent| is_applied(sent) && !resumed.has_conflict).map_or(0, |sent| sent.up_to));
+        *self.resumed_in.lock() = Some(resumed.epoch);
         self.journal.set_epoch(resumed.epoch);
     }
 }

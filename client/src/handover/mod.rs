@@ -20,7 +20,7 @@ mod watched_write;
 mod write_outcomes;
 
 pub(crate) use barrier::{Barrier, LostLock, Subject};
-pub(crate) use buffered::{Buffered, BufferedAttributes, BufferedFile, BufferedOperation, Change, LostName};
+pub(crate) use buffered::{Buffered, BufferedAttributes, BufferedFile, BufferedOperation, Change, LostName, SentOrder};
 pub(crate) use change_store::Kept;
 pub(crate) use entry::{Entry, Key};
 pub use error::HandoverError;

@@ -4,6 +4,7 @@
 //! about.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::tunables;
@@ -21,6 +22,8 @@ pub struct DelegatedInodes {
     /// that was created under a delegation or is in `leased`. No other client can have it open or hold a lease on it.
     unseen: BTreeMap<InodeId, InodeId>,
     oldest_unseen: VecDeque<InodeId>,
+    /// The first time after the last use at which the client has asked for it.
+    unused_since: Option<Duration>,
 }
 
 impl DelegatedInodes {
@@ -36,6 +39,7 @@ impl DelegatedInodes {
 
     /// Records a new directory delegation. `created_in` is the parent of a directory that this client has created.
     pub fn take(&mut self, directory: InodeId, created_in: Option<InodeId>) {
+        self.mark_used();
         if !self.holds(directory) {
             self.directories.insert(directory, created_in);
             self.in_order.push_back(directory);
@@ -44,6 +48,7 @@ impl DelegatedInodes {
 
     /// Records an exclusive lease on an existing file, all of whose names are in `directory`.
     pub fn take_leased(&mut self, inode: InodeId, directory: InodeId) {
+        self.mark_used();
         if self.leased.insert(inode, directory).is_none() {
             self.in_order.push_back(inode);
         }
@@ -56,6 +61,16 @@ impl DelegatedInodes {
         if self.leased.remove(&inode).is_some() {
             self.unseen.remove(&inode);
         }
+    }
+
+    /// Records that the client has acquired a lease, or has made a change under one.
+    pub fn mark_used(&mut self) {
+        self.unused_since = None;
+    }
+
+    /// Returns how long there has been no use, counted from the first call after the last one.
+    pub fn unused_for(&mut self, now: Duration) -> Duration {
+        now.saturating_sub(*self.unused_since.get_or_insert(now))
     }
 
     /// Returns whether the client holds no delegations and no leased files.

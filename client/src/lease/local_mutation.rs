@@ -92,8 +92,10 @@ impl MutationScope {
         scope.flushes = match mutation {
             Mutation::CommitStored { .. }
             | Mutation::CommitMerged { .. }
+            | Mutation::Flush { .. }
             | Mutation::Open { .. }
-            | Mutation::AcquireExclusive { .. } => true,
+            | Mutation::AcquireExclusive { .. }
+            | Mutation::AcquireToRewrite { .. } => true,
             Mutation::SetAttributes { changes, .. } => changes.was_kept_in_memory(),
             _ => false,
         };
@@ -163,8 +165,12 @@ impl NameEffect {
             (Mutation::SetAttributes { inode, changes }, _) if changes.mode.is_some() => {
                 vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
             }
+            (Mutation::Flush { inode, changes: Some(changes), .. }, _) if changes.mode.is_some() => {
+                vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
+            }
             (
                 Mutation::SetAttributes { inode, .. }
+                | Mutation::Flush { inode, .. }
                 | Mutation::CommitStored { inode, .. }
                 | Mutation::CommitMerged { inode, .. }
                 | Mutation::Allocate { inode, .. }

@@ -148,6 +148,11 @@ impl LockTable {
         self.files.lock().get(&inode).is_some_and(|file| !file.owners.is_empty())
     }
 
+    /// Returns whether any owner holds or is requesting a lock on any file.
+    pub(crate) fn is_used(&self) -> bool {
+        self.files.lock().values().any(|file| !file.owners.is_empty())
+    }
+
     /// Returns the files on which an owner holds or is requesting a lock, in ascending order.
     pub(crate) fn files(&self) -> Vec<InodeId> {
         let files = self.files.lock();

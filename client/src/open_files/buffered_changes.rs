@@ -1,5 +1,5 @@
-//! The changes to one file that the client has acknowledged and has not committed yet: the dirty bytes, the attribute
-//! changes that follow them, and the journal's records of both.
+//! The changes to one file that the client has acknowledged and has not committed yet: a truncation to zero, the dirty
+//! bytes and the attribute changes, in that order, and the journal's records of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{Generation, InodeId};
 use cairn_proto::mode;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes};
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Placement};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
@@ -22,7 +22,15 @@ use crate::handover::{BufferedAttributes, BufferedFile, JournalLink};
 /// The buffered changes of one file.
 #[derive(Debug, Default)]
 pub(crate) struct BufferedChanges {
+    /// Whether the file was emptied before the dirty bytes were written.
+    replaces: bool,
     dirty: DirtyMap,
+    /// The offset of the first of the latest writes that were all appends.
+    appended_from: Option<u64>,
+    /// Whether an application held a lock during one of the unstored appends.
+    was_locked: bool,
+    /// Whether a close has followed all changes.
+    is_closed: bool,
     /// The modification time that applications see as a result of the newest buffered write. If an application later
     /// sets the modification time explicitly, this field is reset to `None` once the cluster has stored that time.
     mtime: Option<Timestamp>,
@@ -69,14 +77,39 @@ impl BufferedChanges {
         (self.mtime, self.clear_suid_sgid)
     }
 
+    /// Returns whether a truncation to zero precedes the dirty bytes.
+    pub(crate) fn replaces(&self) -> bool {
+        self.replaces
+    }
+
+    /// Returns how the dirty bytes relate to the stored ones.
+    pub(crate) fn placement(&self) -> Placement {
+        match self.appended_from {
+            _ if self.replaces => Placement::Replacement,
+            Some(from) if self.dirty.owes(0, from) => Placement::Offsets,
+            Some(_) if self.was_locked => Placement::AppendedUnderLock,
+            Some(_) => Placement::Appended,
+            None => Placement::Offsets,
+        }
+    }
+
+    fn has_bytes(&self) -> bool {
+        self.replaces || !self.dirty.is_empty()
+    }
+
+    /// Returns whether the file's bytes or its length differ from those on stable storage.
+    pub(crate) fn owes_bytes(&self) -> bool {
+        self.replaces || self.dirty.owed_bytes() > 0
+    }
+
     /// Returns whether nothing is waiting to be committed.
     pub(crate) fn is_clean(&self) -> bool {
-        self.dirty.is_empty() && self.pending.is_none()
+        !self.has_bytes() && self.pending.is_none()
     }
 
     /// Unlike [`Self::is_clean`], this ignores synced writes that wait to be combined into a block.
     pub(crate) fn is_stored(&self) -> bool {
-        self.dirty.owed_bytes() == 0 && self.pending.is_none()
+        !self.owes_bytes() && self.pending.is_none()
     }
 
     /// Returns whether further changes may be buffered now.
@@ -91,8 +124,9 @@ impl BufferedChanges {
 
     /// Returns the attributes with these changes applied. `size` is the file's length including the dirty bytes.
     pub(super) fn shown(&self, mut shown: Attributes, size: u64) -> Attributes {
-        if !self.dirty.is_empty() {
-            (shown.size, shown.allocated) = (size, shown.allocated.saturating_add(self.dirty.owed_bytes()));
+        if self.has_bytes() {
+            let stored = if self.replaces { 0 } else { shown.allocated };
+            (shown.size, shown.allocated) = (size, stored.saturating_add(self.dirty.owed_bytes()));
             if self.clear_suid_sgid {
                 shown.mode = mode::after_write(shown.mode);
             }
@@ -107,11 +141,36 @@ impl BufferedChanges {
     pub(crate) fn changed_by(&mut self, user: Option<u32>) {
         if self.is_stored() {
             self.writers.clear();
-            (self.precedes_unlock, self.outlasts_lease) = (false, false);
+            (self.precedes_unlock, self.outlasts_lease, self.was_locked) = (false, false, false);
         }
+        self.is_closed = false;
         if !self.writers.contains(&user) {
             self.writers.push(user);
         }
+    }
+
+    /// Records the close of a descriptor, and returns whether it is the first after some unstored change. A shell closes a
+    /// copy of its descriptor between the truncation and the data, which does not count.
+    pub(crate) fn note_close(&mut self, is_last: bool) -> bool {
+        let counts = !self.is_stored() && (is_last || !self.replaces || !self.dirty.is_empty());
+        counts && !std::mem::replace(&mut self.is_closed, true)
+    }
+
+    /// Buffers a truncation to zero. Nothing else may be buffered.
+    pub(super) fn replace(&mut self) {
+        (self.replaces, self.appended_from, self.since) = (true, None, Some(Instant::now()));
+    }
+
+    /// Records that the truncation is stored.
+    pub(crate) fn replaced(&mut self) {
+        self.replaces = false;
+    }
+
+    /// Records the place of a write that is about to be added. For an append, `locked` says whether a lock is held.
+    pub(super) fn place_write(&mut self, offset: u64, locked: Option<bool>) {
+        let earlier = self.appended_from.filter(|_| !self.dirty.is_empty());
+        self.appended_from = locked.map(|_| earlier.unwrap_or(offset));
+        self.was_locked |= locked == Some(true);
     }
 
     /// Records that an application releases or weakens a lock on this file.
@@ -138,7 +197,7 @@ impl BufferedChanges {
     /// Records the effects on the attributes of a write that is about to be added. The cluster has those in `known`.
     pub(super) fn begin_write(&mut self, at: Timestamp, keeps_suid_sgid: bool, known: Option<Attributes>) {
         // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
-        self.clear_suid_sgid = (self.clear_suid_sgid && !self.dirty.is_empty()) || !keeps_suid_sgid;
+        self.clear_suid_sgid = (self.clear_suid_sgid && self.has_bytes()) || !keeps_suid_sgid;
         self.mtime = Some(at);
         let Some(pending) = &mut self.pending else { return };
         if !self.is_sending_pending && known.is_some_and(|known| pending.is_covered_by_write(at, &known)) {
@@ -216,7 +275,7 @@ impl BufferedChanges {
     /// Turns the dirty bytes into uploads, except for a partly filled last block that is younger than `spared`. Returns
     /// the ranges to commit, and the mark of all writes if those ranges contain them.
     pub(crate) fn begin_flush(&mut self, inline: bool, spared: Duration) -> (Vec<Committing>, Option<WriteMark>) {
-        let is_filled = self.pending.is_none() && self.dirty.is_frozen_but_for_last_window();
+        let is_filled = !self.is_closed && self.pending.is_none() && self.dirty.is_frozen_but_for_last_window();
         self.since = self.last_block_since.filter(|since| is_filled && since.elapsed() < spared);
         if self.since.is_some() {
             return (self.dirty.whole_writes(self.dirty.frozen()), None);
@@ -281,7 +340,7 @@ impl BufferedChanges {
 
     /// Discards the changes.
     pub(crate) fn discard(&mut self) {
-        (self.dirty, self.pending, self.since) = (DirtyMap::default(), None, None);
+        (self.replaces, self.dirty, self.pending, self.since) = (false, DirtyMap::default(), None, None);
     }
 
     /// Records that the changes have moved into the operation log.
@@ -302,18 +361,28 @@ impl BufferedChanges {
             keeps_suid_sgid: !self.clear_suid_sgid,
             pending: self.pending.as_ref().map(PendingChanges::to_send),
             owner: if let [user] = self.writers[..] { user } else { None },
+            placement: self.placement(),
         })
     }
 
     /// Returns the unstored changes, if there are any.
     pub(crate) fn unstored(&self) -> Option<BufferedFile> {
         let attributes = self.unstored_attributes()?;
-        Some(BufferedFile { writes: self.dirty.owed(), attributes, writers: self.writers.clone() })
+        let mut writes = self.dirty.owed();
+        if let Some(&(start, _)) = writes.first().filter(|_| attributes.appends()) {
+            // A successor must not divide an append, because another client's append could come in between.
+            writes = vec![(start, Vec::from_iter(writes.iter().map(|(_, data)| &data[..])).concat().into())];
+        }
+        Some(BufferedFile { writes, attributes, writers: self.writers.clone() })
     }
 
     /// Adds as many of a predecessor's writes as fit into one commit, from the one at `next`. Returns the index of the
     /// first that remains. The attribute changes follow the last write.
     pub(crate) fn restore(&mut self, from: &BufferedFile, mut next: usize, charge: impl Fn(u64) -> Charge) -> usize {
+        let placement = from.attributes.placement;
+        (self.replaces, self.was_locked) =
+            (next == 0 && placement == Placement::Replacement, placement == Placement::AppendedUnderLock);
+        self.appended_from = from.attributes.appends().then_some(0);
         while let Some((offset, data)) = from.writes.get(next).filter(|(_, data)| self.has_room(data.len())) {
             self.dirty.write(*offset, data, charge(DirtyMap::cost(data.len())));
             next += 1;

@@ -18,9 +18,10 @@ use super::page_origins::PageOrigins;
 use super::page_races::PageRaces;
 use super::read_sizes::ReadSizes;
 use super::registration::Registration;
+use super::rewrites::Rewrites;
 use super::unreported_losses::UnreportedLosses;
 use crate::blocks::upload::Upload;
-use crate::cluster::{Charge, ClientError, LeaseClock};
+use crate::cluster::{Charge, ClientError, LeaseClock, LeaseTime};
 use crate::handover::{Changes, Entry, JournalLink, Key, SavedFile};
 use crate::lease::FileLease;
 
@@ -53,6 +54,7 @@ pub struct FileInner {
     pub(crate) read_sizes: ReadSizes,
     /// The writes and syncs that tell whether the file has needed its registration.
     pub(crate) history: WriteHistory,
+    pub(super) rewrites: Rewrites,
     /// The registrations for reading and for writing.
     registrations: [Registration; 2],
     /// The attributes that applications last saw, if uncommitted data was discarded with the file's last name.
@@ -76,6 +78,7 @@ impl FileInner {
             races: PageRaces::default(),
             read_sizes: ReadSizes::default(),
             history: WriteHistory::default(),
+            rewrites: Rewrites::default(),
             registrations: [Registration::default(); 2],
             discarded: None,
             made_in: None,
@@ -116,7 +119,7 @@ impl FileInner {
     }
 
     /// Records that the kernel's pages are outdated if the newest data version is not the result of this client's
-    /// changes under the exclusive lease. A lease that has run out may have been revoked.
+    /// changes under the exclusive lease. A lease that has run out may have expired.
     fn compare_pages(&mut self) {
         let Some(version) = self.known.version() else { return };
         match self.exclusive_lease.may_answer(&self.clock.read()) {
@@ -145,9 +148,15 @@ impl FileInner {
         self.exclusive_lease.owns_memory() && self.known.newest().is_some_and(is_newest)
     }
 
-    /// Returns the file's length including the dirty bytes.
+    /// Returns the file's length after the buffered changes.
     pub(crate) fn size(&self) -> u64 {
-        self.known.size().max(self.buffer.dirty().end().unwrap_or(0))
+        let stored = if self.buffer.replaces() { 0 } else { self.known.size() };
+        stored.max(self.buffer.dirty().end().unwrap_or(0))
+    }
+
+    /// Returns the length of the stored data that applications see.
+    pub(crate) fn stored_size(&self) -> u64 {
+        if self.buffer.replaces() && self.exclusive_lease.owns_memory() { 0 } else { self.known.size() }
     }
 
     /// Returns whether the file is so small that a flush stores its data in the metadata.
@@ -177,10 +186,23 @@ impl FileInner {
         }
     }
 
-    /// Buffers a write of a user, and returns the blocks that it has filled. See [`BufferedChanges::add_bytes`].
+    /// Buffers a user's truncation to zero if that is allowed, and returns the new attributes. No commit may be in flight.
+    pub(crate) fn empty(&mut self, user: Option<u32>, keeps_suid_sgid: bool, time: &LeaseTime) -> Option<Attributes> {
+        let may_buffer = self.exclusive_lease.may_buffer(time) && self.buffer.is_clean() && self.buffer.takes_changes();
+        let known = self.known.certain().filter(|_| may_buffer && self.known.is_without_capability())?;
+        self.buffer.changed_by(user);
+        self.buffer.begin_write(self.clock.time_of_day(), keeps_suid_sgid, Some(known));
+        self.buffer.replace();
+        self.pages.truncated(0);
+        self.pages.note_own_change();
+        Some(self.shown(known))
+    }
+
+    /// Buffers a write of a user, and returns the blocks that it has filled. See [`BufferedChanges::place_write`] and
+    /// [`BufferedChanges::add_bytes`].
     pub(crate) fn write(
         &mut self,
-        (offset, data): (u64, &[u8]),
+        (offset, data, locked): (u64, &[u8], Option<bool>),
         user: Option<u32>,
         keeps_suid_sgid: bool,
         charge: Charge,
@@ -188,6 +210,7 @@ impl FileInner {
     ) -> Vec<Arc<Upload>> {
         self.history.wrote(data.len());
         self.buffer.changed_by(user);
+        self.buffer.place_write(offset, locked);
         self.buffer.begin_write(self.clock.time_of_day(), keeps_suid_sgid, self.known.newest());
         self.buffer.add_bytes((offset, data), charge, charge_overwritten)
     }

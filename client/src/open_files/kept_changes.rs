@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::Placement;
 
 use super::dirty_map::DirtyMap;
 use crate::cluster::Charge;
@@ -66,9 +67,20 @@ impl KeptChanges {
         dirty: &DirtyMap,
         attributes: Option<BufferedAttributes>,
     ) {
+        // A successor must not repeat a truncation without all the writes that have followed it.
+        let replaces = |attributes: &BufferedAttributes| attributes.placement == Placement::Replacement;
+        if let Some((old, _)) =
+            self.attributes.filter(|(old, _)| replaces(old) && !attributes.as_ref().is_some_and(replaces))
+        {
+            self.set_attributes(journal, inode, Some(BufferedAttributes { placement: Placement::Offsets, ..old }));
+        }
         while self.writes.front().is_some_and(|(range, ..)| !dirty.owes(range.start, range.end)) {
             self.remove_oldest(journal);
         }
+        self.set_attributes(journal, inode, attributes);
+    }
+
+    fn set_attributes(&mut self, journal: &JournalLink, inode: InodeId, attributes: Option<BufferedAttributes>) {
         if self.attributes.map(|(known, _)| known) != attributes {
             let new = attributes.and_then(|new| Some((new, journal.keep(|| Change::Attributes(inode, new))?)));
             if let Some((_, old)) = std::mem::replace(&mut self.attributes, new) {

@@ -26,8 +26,10 @@ mod read_pattern;
 mod read_sizes;
 pub mod references;
 mod registration;
+mod rewrites;
 mod unreported_losses;
 
+pub(crate) use buffered_changes::BufferedChanges;
 pub use file_inner::{AccessIsSent, FileInner};
 pub use file_state::FileState;
 pub(crate) use file_state::{Changing, FileLock, Locked, Ordered, at_end};

@@ -18,6 +18,7 @@ use super::file_state::FileState;
 use super::lease_guards::Registering;
 use super::unreported_losses::UnreportedLosses;
 use crate::cluster::ClientError;
+use crate::cluster::extent_page::AllExtents;
 use crate::handover::JournalLink;
 use crate::lease_manager::LeaseManager;
 
@@ -141,6 +142,18 @@ impl OpenFiles {
             let all = inner.extents.all(after, tunables().cached_extents);
             self.leases.lock().wrote(attributes.inode, before, after, all);
         }
+        inner.merge(attributes);
+    }
+
+    /// Works like [`Self::committed`] for extents that have replaced all data of the file.
+    pub(crate) fn replaced(&self, inner: &mut FileInner, written: Vec<Extent>, attributes: Attributes) {
+        let after = attributes.data_version;
+        let before = DataVersion(after.0.saturating_sub(1));
+        inner.buffer.replaced();
+        inner.changed_by_kernel(before, attributes.size);
+        inner.extents.insert_all(after, &AllExtents::complete(written));
+        let all = inner.extents.all(after, tunables().cached_extents);
+        self.leases.lock().wrote(attributes.inode, before, after, all);
         inner.merge(attributes);
     }
 

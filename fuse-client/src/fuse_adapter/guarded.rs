@@ -175,7 +175,7 @@ impl fuser::Filesystem for Guarded {
                 let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
                 let (mode, atime, mtime) = (mode.map(mode_bits), atime.map(time_change), mtime.map(time_change));
                 let asked = AttributeChanges { mode, uid, gid, size, atime, mtime, clear_suid_sgid, ctime: None };
-                adapter.change_attributes(call, ino, asked, reply)
+                adapter.change_attributes(call, (ino, fh.is_some()), asked, reply)
             };
         readlink(ino: INodeNo, reply: ReplyData) needs Need::Nothing,
             if in_snapshot(ino) => adapter.read_snapshot_link(call, ino, reply);

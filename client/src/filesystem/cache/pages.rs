@@ -127,7 +127,7 @@ pub(crate) fn begin_overwrite(file: &FileState, range: Range<u64>) -> impl Send 
     let mut inner = file.lock();
     let mut contents = Vec::new();
     if inner.pages.may_have(&range) {
-        let (start, end) = (range.start, range.end.min(inner.known.size()));
+        let (start, end) = (range.start, range.end.min(inner.stored_size()));
         let stored = |version| inner.extents.lookup(version, start, end);
         let extents = if start < end { inner.known.version().and_then(stored) } else { Some(Vec::new()) };
         contents.extend(extents.map(|extents| (range.clone(), Former::Extents(extents))));
@@ -385,7 +385,7 @@ impl PageCache {
 
     /// Returns whether another client can change the file without a recall, while the extents of a range are unknown.
     fn needs_copy(&self, inner: &FileInner, range: &Range<u64>) -> bool {
-        let end = range.end.min(inner.known.size());
+        let end = range.end.min(inner.stored_size());
         let is_known = |version| range.start >= end || inner.extents.lookup(version, range.start, end).is_some();
         inner.pages.has_writer()
             && !inner.exclusive_lease.covers_pages(&self.shared.leases.time())

@@ -4,7 +4,7 @@ use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, 
 use cairn_runtime::boxed;
 
 use super::Delegations;
-use super::operation_log::Waiting;
+use super::order::Waiting;
 use crate::calls::context::user;
 use crate::calls::renamed_inodes;
 use crate::lease::{Circumstances, InUse, MutationScope};
@@ -64,22 +64,24 @@ impl Delegations {
             return Err(Unsettled);
         }
         let now = self.shared.leases.clock().time_of(mutation);
-        let (touches, result, effects, made) = match mutation {
+        let place = mutation.inode().and_then(|inode| log.held.place_of(inode));
+        let (touches, result, effects, made, added) = match mutation {
             // The release of an open file can always be logged, because it cannot fail and other clients cannot observe
             // when it happens.
             Mutation::Release { opens } => {
                 let touches: Vec<_> = opens.iter().map(|(inode, _)| *inode).collect();
-                (touches, MutationResult::Done, ChangeEffects::default(), None)
+                (touches, MutationResult::Done, ChangeEffects::default(), None, 0)
             }
+            _ if log.is_full() => return Ok(None),
             _ => {
                 let (number, room) = (log.next_number(), log.room());
                 let given = Circumstances { now, leases: &time, number, in_use: &in_use, expected, room };
                 let Some(change) = cache.make(&mut log.held, mutation, &given) else { return Ok(None) };
-                log.charge_next(change.added);
+                log.held.mark_used();
                 for (directory, _) in mutation.entries() {
                     log.swept_conflicts(time.now).served(directory);
                 }
-                (change.effects.changed.clone(), change.result, change.effects, change.made)
+                (change.effects.changed.clone(), change.result, change.effects, change.made, change.added)
             }
         };
         if made.is_some() {
@@ -97,7 +99,7 @@ impl Delegations {
         };
         let inode = made.or(is_stored.then_some(LoggedOperation::ALL_STORED));
         let operation = LoggedOperation { time: now, inode, user, mutation: mutation.clone() };
-        let (number, first) = log.append(Waiting { operation, touches, answer_to: None });
+        let (number, first) = log.append(Waiting { place, added, ..Waiting::new(operation, touches) });
         if matches!(mutation, Mutation::Create { open: Some(OpenMode::Write), .. }) {
             log.new_files.extend(made.map(|file| (file, number)));
         }

@@ -1,7 +1,10 @@
 //! Sends the operation log to the cluster. The log is stored after one second, or earlier if an application or another
 //! client could notice the delay. A request to the cluster first waits until the logged operations that could affect
 //! the request's result are stored. An fsync of a file waits in the same way. A recall of an exclusive lease and an
-//! fsync of a directory wait for all logged operations.
+//! fsync of a directory wait for all logged operations, except for those that wait for another, stuck file.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::InodeId;
@@ -13,8 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Delegations;
-use super::operation_log::{LogState, Next, Sending, Waiting};
+use super::operation_log::{Ended, LogState, Sending};
+use super::order::{Goal, NextName, Waiting};
 use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
+use crate::blocks::upload::Refusal;
 use crate::calls::context::user;
 use crate::cluster::{Changed, ClientError};
 use crate::loss_reports::Loss;
@@ -41,86 +46,131 @@ pub(crate) fn cancel_signal() {
     let _ = LOGGED.try_with(|logged| logged.lock().take());
 }
 
+/// Sends the batches that tasks wait for, until the file system is dropped.
+pub(crate) async fn send_batches(delegations: Weak<Delegations>) {
+    let Some(mut work) = delegations.upgrade().map(|delegations| delegations.log.work.subscribe()) else { return };
+    loop {
+        work.mark_unchanged();
+        let Some(strong) = delegations.upgrade() else { return };
+        let has_sent = strong.send_next().await;
+        drop(strong);
+        if !has_sent && work.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 impl Delegations {
-    /// Appends a mutation to the end of the operation log, and waits for the mutation's result.
+    /// Adds a flush to the operation log, and waits for its result.
     #[boxed]
     pub(crate) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
-        let (answer_to, answer) = oneshot::channel();
+        let (answer_to, mut answer) = oneshot::channel();
         let is_certain = !refers_to_blocks(&mutation);
-        let number = {
+        let (number, is_last_awaited) = {
             let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
-            let time = self.shared.leases.clock().time_of(&mutation);
+            let (time, awaited) = (self.shared.leases.clock().time_of(&mutation), log.order.awaits_flush());
             let user = user().filter(|_| mutation.is_audited());
-            let operation = LoggedOperation { time, inode: None, user, mutation };
-            let (number, first) = log.append(Waiting { operation, touches: vec![inode], answer_to: Some(answer_to) });
+            let waiting = Waiting::new(LoggedOperation { time, inode: None, user, mutation }, vec![inode]);
+            let (number, first) = log.append(Waiting { answer_to: Some(answer_to), ..waiting });
             first.into_iter().for_each(|inode| cache.pin(inode));
-            number
+            (number, awaited && !log.order.awaits_flush())
         };
         let nobody_waits =
             is_certain && LOGGED.try_with(|logged| logged.lock().take().map(|logged| logged.send(()))).is_ok();
-        if nobody_waits || MAY_GATHER.try_with(|may| *may) == Ok(true) {
-            self.log.gather(number).await;
+        let ended = |_| Err(self.shared.session_is_over());
+        if !is_last_awaited && (nobody_waits || MAY_GATHER.try_with(|may| *may) == Ok(true)) {
+            tokio::select! {
+                biased;
+                answer = &mut answer => return answer.unwrap_or_else(ended),
+                () = self.log.gather() => {}
+            }
         }
-        self.store_log(number).await?;
-        answer.await.unwrap_or_else(|_| Err(self.shared.session_is_over()))
+        self.log.lock().order.need(number);
+        self.log.work.send_replace(());
+        answer.await.unwrap_or_else(ended)
     }
 
-    /// Waits until the cluster has stored all operations up to this number.
+    /// Has the operations up to a number stored, and waits until `is_done` returns true.
+    async fn store_until(&self, up_to: u64, is_done: impl Fn(&LogState) -> bool) -> Result<(), ClientError> {
+        let mut progress = self.log.progress.subscribe();
+        loop {
+            // The response to a batch is applied under the lock of the cache, after its operations have left the log.
+            let (is_done, is_lost, is_new) = {
+                let (_applied, mut log) = (self.shared.leases.lock(), self.log.lock());
+                let is_done = is_done(&log);
+                (is_done, log.is_lost(), !is_done && log.order.need(up_to))
+            };
+            if is_done || is_lost {
+                return if is_done { Ok(()) } else { Err(self.shared.session_is_over()) };
+            }
+            if is_new {
+                self.log.work.send_replace(());
+            }
+            drop(progress.changed().await);
+        }
+    }
+
+    /// Waits until the cluster has stored the operation with this number.
     #[boxed]
     pub(crate) async fn store_log(&self, number: u64) -> Result<(), ClientError> {
-        loop {
-            let mut progress = self.log.progress();
-            if self.log.lock().would_send(number) {
-                self.new_files().finish();
-            }
-            match self.log.next(number) {
-                Next::Stored => return Ok(()),
-                Next::Lost => return Err(self.shared.session_is_over()),
-                Next::Wait => drop(progress.changed().await),
-                Next::Send(sending) => {
-                    if let Err(error) = self.send(sending).await {
-                        return Err(self.log_has_stopped(&error));
-                    }
-                }
-            }
-        }
+        self.store_until(number, |log| !log.order.operations().contains_key(&number)).await
     }
 
-    /// Works like [`Self::store_log`] for the operation that `choose` returns, if any.
-    async fn store_log_up_to(&self, choose: impl FnOnce(&LogState) -> Option<u64>) -> Result<(), ClientError> {
-        let Some(number) = choose(&self.log.lock()) else { return Ok(()) };
-        self.store_log(number).await
+    /// Waits until the cluster has stored the operations of the goal that `choose` returns, if any.
+    async fn store_goal<'g>(&self, choose: impl FnOnce(&LogState) -> Option<Goal<'g>>) -> Result<(), ClientError> {
+        let Some(goal) = choose(&self.log.lock()) else { return Ok(()) };
+        Box::pin(self.store_until(goal.up_to, |log| log.order.is_reached(goal))).await
     }
 
-    /// Waits until the operation log has room for another operation.
+    /// Waits until the operation log has room for another operation, unless stuck files keep it full.
     pub(crate) async fn store_log_if_full(&self) -> Result<(), ClientError> {
-        self.store_log_up_to(|log| (log.is_on() && log.is_full()).then_some(log.newest())).await
+        self.store_goal(|log| (log.is_on() && log.is_full()).then(|| everything(log))).await
     }
 
     /// Stores the operation log if it has many operations or if the oldest operation has waited for the flush interval.
     pub(crate) async fn store_log_if_due(&self) -> Result<(), ClientError> {
-        self.store_log_up_to(|log| log.is_due(self.shared.settings.flush_interval).then_some(log.newest())).await
+        self.store_goal(|log| log.is_due(self.shared.settings.flush_interval).then(|| everything(log))).await
     }
 
     /// Waits until the cluster has stored the changes that this client has made locally for applications. All later
     /// operations are flushes and releases, which need no ordering relative to namespace operations on other files.
-    pub(crate) async fn store_local_changes(&self) -> Result<(), ClientError> {
-        self.store_log(self.log_position().made).await
+    /// `inodes` and `name` are as in [`Self::store_log_before`].
+    pub(crate) async fn store_local_changes(
+        &self,
+        inodes: &[InodeId],
+        name: Option<NextName>,
+    ) -> Result<(), ClientError> {
+        self.store_goal(|log| Some(Goal { up_to: log.order.newest_name(), inodes, name })).await
     }
 
-    /// Waits until the cluster has stored all operations.
+    /// Waits until the cluster has stored all operations, except for those that wait for a stuck file.
     pub(crate) async fn store_whole_log(&self) -> Result<(), ClientError> {
-        self.store_log_up_to(|log| Some(log.newest())).await
+        self.store_log_before(&[], None).await
+    }
+
+    /// Works like [`Self::store_whole_log`] before a mutation that affects these inodes, and that may be a name. It also
+    /// waits for the stuck operations that the mutation must follow.
+    pub(crate) async fn store_log_before(&self, inodes: &[InodeId], name: Option<NextName>) -> Result<(), ClientError> {
+        self.store_goal(|log| Some(Goal { inodes, name, ..everything(log) })).await
+    }
+
+    /// Waits for the operations that precede a flush which is sent by itself. Those after the file's close wait for it.
+    pub(crate) async fn store_log_before_flush(&self, file: InodeId) -> Result<(), ClientError> {
+        let inodes = &[file];
+        let up_to = |log: &LogState| log.order.first_close(file).unwrap_or(log.order.newest());
+        self.store_goal(|log| Some(Goal { up_to: up_to(log), inodes, name: None })).await
     }
 
     /// Waits until the cluster has stored the operations that affect an inode.
     pub(crate) async fn store_log_of(&self, inode: InodeId) -> Result<(), ClientError> {
-        self.store_log_up_to(|log| log.newest_of(inode)).await
+        let Some(number) = self.log.lock().newest_of(inode) else { return Ok(()) };
+        self.store_log(number).await
     }
 
     /// Waits until the cluster has stored the operations that could affect the result of a query.
     pub(crate) async fn store_log_for(&self, query: &Query) -> Result<(), ClientError> {
-        self.store_log_up_to(|log| log.newest_of(query.inode()?)).await
+        let Some(inode) = query.inode() else { return Ok(()) };
+        self.store_log_of(inode).await
     }
 
     /// Returns whether the log has operations that affect an inode.
@@ -158,50 +208,74 @@ impl Delegations {
         }
     }
 
-    async fn send(&self, mut sending: Sending<'_>) -> Result<(), ClientError> {
-        let operations = sending.batch.iter().map(|waiting| waiting.operation.clone()).collect();
-        let (before, progress) = (sending.begins_after(), &self.log.replay_progress);
-        let up_to = before + sending.batch.len() as u64;
-        let BatchOutcome { stored, refused, effects } =
-            send_batch(&*self.shared.backend, progress, operations, up_to).await?;
-        let is_acknowledged = |index: u32| sending.batch[index as usize].operation.is_acknowledged();
-        if let Some((index, _)) = refused.iter().find(|(at, error)| *error == FsError::Conflict && is_acknowledged(*at))
-        {
-            progress.settle(before + u64::from(*index));
-            return Err(FsError::Conflict.into());
+    /// Sends a batch if a task waits for one that can be sent, and returns whether it has.
+    #[boxed]
+    async fn send_next(&self) -> bool {
+        if !self.log.lock().order.is_needed() {
+            return false;
         }
-        let mut results: Vec<Result<MutationResult, FsError>> = vec![Ok(MutationResult::Done); sending.batch.len()];
-        for (number, attributes) in stored {
-            results[number as usize] = Ok(MutationResult::Attributes(attributes));
+        self.new_files().finish();
+        let files = self.log.lock().order.request_needed_flushes();
+        self.request_flushes(files);
+        let Some((sending, operations)) = self.log.next_batch() else { return false };
+        match send_batch(&*self.shared.backend, &self.log.replay_progress, operations, sending.up_to).await {
+            Ok(outcome) if self.loses_names(&sending, &outcome) => {
+                self.log.replay_progress.settle(0);
+                self.shared.backend.metadata().abandon();
+            }
+            Ok(outcome) => self.apply(sending, outcome),
+            Err(ClientError::SessionEnded { .. }) => {}
+            // The state that applications have seen differs from the state in the cluster. Only a new `Filesystem` can
+            // remove that difference. It stores what it can, and reports the rest as lost.
+            Err(error) => {
+                tracing::error!(%error, "the cluster refused operations that this client had already performed locally");
+                self.shared.backend.metadata().abandon();
+            }
         }
-        for (number, error) in refused {
-            results[number as usize] = Err(error);
-        }
+        true
+    }
+
+    /// Returns whether the cluster has refused a flush for good, and names depend on it. Only a successor can drop those.
+    fn loses_names(&self, sending: &Sending<'_>, outcome: &BatchOutcome) -> bool {
+        let log = self.log.lock();
+        outcome.refused.iter().any(|&(index, error)| {
+            let (error, number) = (ClientError::from(error), sending.numbers.get(index as usize));
+            let file = number.and_then(|number| log.order.operations().get(number)?.flushed());
+            let is_final = Refusal::of(&error).is_none() && !error.is_temporary();
+            is_final && file.is_some_and(|file| log.order.precedes_name(file))
+        })
+    }
+
+    /// Applies the response to a batch, and passes their results to the flushes.
+    fn apply(&self, sending: Sending<'_>, BatchOutcome { is_stored, stored, refused, effects }: BatchOutcome) {
+        let number_of = |index: u32| sending.numbers.get(index as usize).copied();
+        let stored = BTreeMap::from_iter(stored.into_iter().filter_map(|(at, it)| Some((number_of(at)?, it))));
+        let refused = BTreeMap::from_iter(refused.into_iter().filter_map(|(at, it)| Some((number_of(at)?, it))));
+        let numbers = if is_stored { sending.numbers.clone() } else { refused.keys().copied().collect() };
         let mut cache = self.shared.leases.lock();
         cache.told(&effects);
-        let (mut newest, mut lost) = (sending.newest().into_iter(), Vec::new());
-        for inode in sending.stored() {
+        let ((ended, untouched), mut lost) = (sending.end(is_stored, &numbers), Vec::new());
+        for inode in untouched {
             cache.unpin(inode);
             cache.outdate_queries(inode);
         }
-        for (Waiting { operation, touches, answer_to }, result) in
-            std::mem::take(&mut sending.batch).into_iter().zip(results)
-        {
-            let is_newest = newest.next().unwrap_or_default();
+        for Ended { number, waiting, is_newest } in ended {
+            let Waiting { operation, contents, touches, answer_to, .. } = waiting;
             let Some(answer_to) = answer_to else {
-                if let Err(error) = result {
+                if let Some(&error) = refused.get(&number) {
                     metrics::counter!(MOUNT_REFUSED_OPERATIONS).increment(1);
                     tracing::error!(
                         %error, ?operation,
                         "the cluster refused an operation that this client had already performed locally; this is a bug"
                     );
-                    lost.push((operation, touches, error));
+                    lost.extend([operation].into_iter().chain(contents).map(|it| (it, touches.clone(), error)));
                 }
                 continue;
             };
             let mut held = Vec::new();
-            let result = result.map(|result| {
-                let MutationResult::Attributes(mut attributes) = result else { return result };
+            let result =
+                stored.get(&number).copied().ok_or_else(|| refused.get(&number).copied().unwrap_or(FsError::Io));
+            let result = result.map(|mut attributes| {
                 let shown = cache.remembered(attributes.inode);
                 if let Some(shown) = shown.filter(|_| !is_newest) {
                     // Later operations in the operation log may have added or removed hard links, which the response
@@ -212,12 +286,9 @@ impl Delegations {
                 if !effects.changed.contains(&attributes.inode) && (is_newest || shown.is_some()) {
                     held.push(attributes);
                 }
-                match &operation.mutation {
-                    Mutation::CommitStored { .. } => MutationResult::Committed { attributes, appended_at: 0 },
-                    _ => MutationResult::Attributes(attributes),
-                }
+                MutationResult::Attributes(attributes)
             });
-            let own = ChangeEffects { changed: touches.clone(), held, ..effects.clone() };
+            let own = ChangeEffects { changed: touches.clone(), held, ..effects };
             self.log.lock().answered(&touches);
             if answer_to.send(Ok(Changed { result, effects: own })).is_err() {
                 self.log.lock().settled(&touches);
@@ -225,7 +296,6 @@ impl Delegations {
         }
         drop(cache);
         self.report_refused(lost);
-        Ok(())
     }
 
     /// Reports operations that the cluster has refused although no other client has interfered.
@@ -238,22 +308,15 @@ impl Delegations {
         let losses = vec![Loss::Operations(refused.into_iter().map(|lost| lost.0).collect())];
         cairn_runtime::task::spawn_on(&self.shared.runtime, self.shared.report_losses(error.to_string(), losses));
     }
-
-    /// Abandons the session because the state that applications have seen differs from the state in the cluster. Only a
-    /// new `Filesystem` can remove that difference. It stores what it can, and reports the rest as lost.
-    fn log_has_stopped(&self, error: &ClientError) -> ClientError {
-        if !matches!(error, ClientError::SessionEnded { .. }) {
-            tracing::error!(%error, "the cluster refused operations that this client had already performed locally");
-            self.shared.backend.metadata().abandon();
-        }
-        self.shared.session_is_over()
-    }
 }
 
-/// Returns whether the mutation is a commit that refers to blocks. The server may reject such a commit until the client
-/// has uploaded the blocks again. No namespace operation may be logged after such a commit until the commit has
-/// succeeded.
+fn everything(log: &LogState) -> Goal<'static> {
+    Goal { up_to: log.order.newest(), ..Goal::default() }
+}
+
+/// Returns whether a flush refers to blocks. The server may reject it until the client has uploaded the blocks again, so
+/// a rename of the file must not be logged before it has succeeded.
 fn refers_to_blocks(mutation: &Mutation) -> bool {
-    let Mutation::CommitStored { extents, .. } = mutation else { return false };
+    let Mutation::Flush { extents, .. } = mutation else { return false };
     extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))
 }

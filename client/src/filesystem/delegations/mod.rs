@@ -3,11 +3,13 @@
 //! this module and its submodules take the lock of the operation log.
 
 mod batches;
+mod closes;
 mod conflicts;
 mod local_mutations;
 mod log_sender;
 mod new_files;
 mod operation_log;
+mod order;
 pub(super) mod replay;
 
 use std::collections::BTreeMap;
@@ -17,14 +19,17 @@ use std::time::Duration;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
-pub(super) use log_sender::{cancel_signal, gathering, signal_when_logged};
+pub(super) use log_sender::{cancel_signal, gathering, send_batches, signal_when_logged};
 pub use operation_log::LogPosition;
+pub(super) use order::{NextName, Obstacle, is_removal};
+use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedSender;
 
 use self::new_files::NewFiles;
 use self::operation_log::OperationLog;
 use super::cache::MetadataCache;
 use super::shared::Shared;
-use crate::handover::{BufferedOperation, LogProgress};
+use crate::handover::{Buffered, LogProgress};
 use crate::lease::{DelegatedInodes, InFlightRequest};
 use crate::lease_manager::LeaseRelease;
 use crate::open_files::{FileLock, Locked};
@@ -37,6 +42,8 @@ component! {
         cache: Arc<MetadataCache>,
     } with {
         log: OperationLog = OperationLog::new(shared.journal.clone()),
+        /// Receives the closed files that operations are waiting for.
+        flush_requests: Mutex<Option<UnboundedSender<InodeId>>> = Mutex::default(),
     }
 }
 
@@ -63,7 +70,7 @@ impl Delegations {
     }
 
     /// Stops the log of a session that has ended, and returns the operations that a successor may have to store.
-    pub(super) async fn stop_log(&self) -> Vec<BufferedOperation> {
+    pub(super) async fn stop_log(&self) -> Buffered {
         self.log.stop().await;
         self.log.lock().buffered()
     }
@@ -222,9 +229,8 @@ impl Delegations {
                 true => log.swept_conflicts(time.now).recalled(directory, time.now),
                 false => false,
             };
-            // Before a directory moves out of the granted one, the leader recalls just one delegation. After an absence,
-            // the client does not know which delegations have been revoked.
-            if self.shared.settings.grant.is_subdirectory || !time.exclusive_valid() {
+            // Before a directory moves out of the granted one, the leader recalls just one delegation.
+            if self.shared.settings.grant.is_subdirectory {
                 return log.held.release_all();
             }
             let mut directories = if is_walk { log.held.around(directory) } else { log.held.below(directory) };
@@ -232,6 +238,7 @@ impl Delegations {
             if !is_walk && directories.iter().any(|below| log.newest_of(*below).is_some()) {
                 directories.clear();
             }
+            directories.retain(|other| !log.order.follows_close(*other));
             directories.insert(directory);
             log.held.release_with_files(&directories)
         })
@@ -254,9 +261,15 @@ impl Delegations {
         !self.log.lock().held.is_empty()
     }
 
-    /// Starts to release the oldest delegations if the client holds too many.
+    /// Starts to release the oldest delegations if the client holds too many, and all of them if it has stored its
+    /// operations and has had no use for them for the flush interval. If the client fell silent, other clients would have
+    /// to wait for them.
     pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
-        self.shared.leases.begin_lease_release(|| self.log.lock().held.release_surplus())
+        self.shared.leases.begin_lease_release(|| {
+            let mut log = self.log.lock();
+            let is_unused = log.held.unused_for(self.shared.leases.time().now) >= self.shared.settings.flush_interval;
+            if is_unused && log.unsent() == 0 { log.held.release_all() } else { log.held.release_surplus() }
+        })
     }
 
     /// Returns the files that can still be stored together with their creates.

@@ -2,6 +2,7 @@
 //! log as its *contents*, because they cannot fail unless the create does. If the release joins that batch too, the
 //! metadata servers never write the file's registration and lease.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_proto::charge;
@@ -11,7 +12,8 @@ use cairn_proto::mode::{SETGID, SETUID};
 use cairn_proto::protocol::metadata::{Attributes, LoggedOperation, Mutation, OpenMode};
 use cairn_proto::tunables::tunables;
 
-use super::operation_log::{OperationLog, Waiting};
+use super::operation_log::OperationLog;
+use super::order::Waiting;
 use crate::blocks::upload::inline_extent;
 use crate::filesystem::shared::Shared;
 use crate::lease::ReleasePhase;
@@ -43,16 +45,20 @@ impl NewFiles<'_> {
             self.end_registration(&file)
         };
         let files = Vec::from_iter(new_files.into_iter().filter_map(finish));
-        for files in files.chunks(tunables().release_batch) {
-            let touches = Vec::from_iter(files.iter().map(|registering| registering.file.inode));
+        // A release waits for the operations on all its files, so it must not tie others to one that may get stuck.
+        let mut groups = BTreeMap::<_, Vec<InodeId>>::new();
+        for Registering { file, .. } in &files {
+            let user = file.lock().buffer.writers().first().copied();
+            let log = self.log.lock();
+            let group = log.order.follows_close(file.inode).then(|| (user, log.held.place_of(file.inode)));
+            groups.entry(group).or_default().push(file.inode);
+        }
+        for touches in groups.values().flat_map(|files| files.chunks(tunables().release_batch)).map(<[_]>::to_vec) {
             let mutation = Mutation::Release { opens: touches.iter().map(|inode| (*inode, OpenMode::Write)).collect() };
             let time = self.shared.leases.clock().time_of_day();
             let operation = LoggedOperation { time, inode: None, user: None, mutation };
             let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
-            log.append(Waiting { operation, touches, answer_to: None })
-                .1
-                .into_iter()
-                .for_each(|inode| cache.pin(inode));
+            log.append(Waiting::new(operation, touches)).1.into_iter().for_each(|inode| cache.pin(inode));
         }
         files.into_iter().for_each(|registering| self.shared.files.released(registering, OpenMode::Write));
     }
@@ -92,8 +98,12 @@ impl NewFiles<'_> {
                 && cache.attributes(inode, &time).is_some_and(is_known)
                 && !(sets_atime && cache.accesses().contains(inode));
             let operations = mutations.into_iter().map(logged).collect();
-            if !is_certain || !log.append_contents(create, operations, charge::of_data(stored.allocated)) {
+            if !is_certain || !log.append_contents((inode, create), operations, charge::of_data(stored.allocated)) {
                 return;
+            }
+            log.order.cover(inode, true);
+            if log.end_covered(inode) {
+                self.log.announce(&log);
             }
             cache.logged_contents(stored);
         }

@@ -1,29 +1,27 @@
-//! The operation log holds this client's local changes until the cluster has stored them. The changes are in the order
-//! in which applications saw them. The client sends the changes in batches, one batch at a time. The changes that
-//! survive a client crash are therefore a prefix of the changes that the client made.
+//! The operation log holds this client's local changes until the cluster has stored them. One task sends them in batches,
+//! one batch at a time and in the [order](super::order) in which applications saw them. The changes that survive a client
+//! crash are therefore a prefix of the changes that the client made.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::mem::DropGuard;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::{Changed, ClientError};
-use crate::open_files::{FileLock, Locked};
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
+use cairn_proto::protocol::metadata::LoggedOperation;
 use cairn_proto::tunables::tunables;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
-use super::batches::{batch_length, fitting};
+use super::batches::BatchSize;
 use super::conflicts::Conflicts;
-use crate::handover::{BufferedOperation, Change, JournalLink, Kept, LogProgress};
+use super::order::{Order, Waiting};
+use crate::handover::{Buffered, BufferedOperation, Change, JournalLink, Kept, LogProgress, SentOrder};
 use crate::lease::DelegatedInodes;
+use crate::open_files::{FileLock, Locked};
 
 /// The number of batches that the contents of new files may fill. An fsync waits for them, so further contents stay in
-/// their buffers until a background flush.
+/// their buffers until a flush.
 const BATCHES_OF_CONTENTS: u64 = 3;
 
 /// How long the client delays an operation so that other operations can join the same batch. The delay applies only if
@@ -31,57 +29,25 @@ const BATCHES_OF_CONTENTS: u64 = 3;
 /// delayed operation, so such a call [ends the delay](OperationLog::hurry).
 const GATHER: Duration = Duration::from_millis(40);
 
-/// The channel that delivers an operation's result to the task that is waiting for the operation to be stored.
-pub(super) type AnswerTo = oneshot::Sender<Result<Changed, ClientError>>;
-
-/// An operation in the log.
-#[derive(Debug)]
-pub(super) struct Waiting {
-    /// The operation as it is sent to the cluster.
-    pub(super) operation: LoggedOperation,
-    /// The inodes whose state in the cluster is outdated until this operation is stored.
-    pub(super) touches: Vec<InodeId>,
-    /// The channel for the result, or `None` if the operation's outcome is known in advance.
-    pub(super) answer_to: Option<AnswerTo>,
-}
-
-/// The progress of storing the operation log in the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
-    /// Operations up to this number are stored.
-    pub(super) stored: u64,
-    /// Whether the log has stopped, so that only a successor can store the remaining operations.
-    pub(super) is_lost: bool,
-}
-
-/// The numbers of the newest operations that have been made, sent and stored.
+/// How far the cluster has stored the operations that this client has made for applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
-    /// The newest operation that this client made for an application.
+    /// The number of the newest one.
     pub made: u64,
-    /// The newest operation that is in flight or stored.
+    /// None after this number is in flight or stored.
     pub sent: u64,
-    /// The newest operation that the cluster has stored.
+    /// All up to this number are stored.
     pub stored: u64,
-}
-
-/// The next step for a task that waits for operations to be stored.
-pub(super) enum Next<'l> {
-    /// The operations are stored, so nothing remains to be done.
-    Stored,
-    /// The log has stopped, and this `Filesystem` stores nothing more.
-    Lost,
-    /// Another task is sending a batch, so this task must wait for progress.
-    Wait,
-    /// This task must send the batch.
-    Send(Sending<'l>),
 }
 
 /// The client's operation log. The lock of this log may be taken while the lock of the `LeaseManager` is held.
 #[derive(Debug)]
 pub(super) struct OperationLog {
     state: Mutex<LogState>,
-    progress: watch::Sender<Progress>,
+    /// Changes when an operation or a close no longer delays anybody, and when the log stops.
+    pub(super) progress: watch::Sender<()>,
+    /// Changes when there may be a batch to send.
+    pub(super) work: watch::Sender<()>,
     /// The number of tasks that wait in [`Self::hurry`].
     hurrying: watch::Sender<usize>,
     /// What a successor needs to know about the batch that is in flight.
@@ -97,41 +63,46 @@ pub(super) struct LogState {
     pub(super) conflicts: Conflicts,
     /// The inode numbers that are reserved for this client. Each pair is a range: the next free number and the
     /// exclusive end.
-    pub(super) numbers: VecDeque<(u64, u64)>,
+    numbers: VecDeque<(u64, u64)>,
     /// Whether the client has had a use for the log. Until then, it reserves no inode numbers.
     is_wanted: bool,
-    waiting: VecDeque<(Instant, Waiting)>,
-    /// The number of the newest operation.
-    newest: u64,
-    newest_made: u64,
-    progress: Progress,
-    /// For each inode, the number of the newest operation that affects it.
-    touched: HashMap<InodeId, u64>,
+    /// Operations enter and leave it only through this module.
+    pub(super) order: Order,
+    /// The number of unstored operations, including the contents of new files.
+    length: usize,
+    /// The bytes that those operations may add to a quota.
+    added_bytes: u64,
+    /// The batch that has no response yet, with its record in the journal.
+    sent: Option<(SentOrder, Option<Kept>)>,
+    newest_sent: u64,
+    is_sending: bool,
+    /// Whether the log has stopped, so that only a successor can store the remaining operations.
+    is_lost: bool,
     /// The files for which the response to a flush has arrived but has not been applied to the client's state yet.
     unsettled: HashSet<InodeId>,
     /// Counts the flushes whose results have been applied to their files.
     settlements: u64,
-    /// The bytes that the unstored operations may add to a quota, each after the operation's number.
-    added: VecDeque<(u64, u64)>,
-    /// The sum of the bytes in `added`.
-    added_bytes: u64,
     /// The files that were recently created for writing, each with the number of its create.
     pub(super) new_files: Vec<(InodeId, u64)>,
-    /// The numbers of the newest operations that must share a batch.
-    inseparable: Range<u64>,
-    is_sending: bool,
     journal: JournalLink,
-    /// The journal's records of the operations, each after the operation's number.
-    kept: VecDeque<(u64, Kept)>,
 }
 
-/// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), the
-/// log stops.
+/// A batch that is in flight. If this value is dropped before the batch has [ended](Self::end), the log stops.
 pub(super) struct Sending<'l> {
     log: &'l OperationLog,
-    /// The operations.
-    pub(super) batch: Vec<Waiting>,
-    is_stored: bool,
+    /// The number of each operation. The contents of a new file have that of its create.
+    pub(super) numbers: Vec<u64>,
+    /// The position that the log has reached when the batch is stored.
+    pub(super) up_to: u64,
+    has_ended: bool,
+}
+
+/// An operation that has its result.
+pub(super) struct Ended {
+    pub(super) number: u64,
+    pub(super) waiting: Waiting,
+    /// Whether no later operation affects any of the same inodes.
+    pub(super) is_newest: bool,
 }
 
 impl OperationLog {
@@ -140,7 +111,8 @@ impl OperationLog {
         Self {
             replay_progress: Arc::new(LogProgress::new(journal.clone())),
             state: Mutex::new(LogState { journal, ..LogState::default() }),
-            progress: watch::Sender::new(Progress::default()),
+            progress: watch::Sender::new(()),
+            work: watch::Sender::new(()),
             hurrying: watch::Sender::new(0),
         }
     }
@@ -150,24 +122,18 @@ impl OperationLog {
         self.state.lock()
     }
 
-    /// Returns a receiver that is notified whenever a batch is stored or the log stops.
-    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
-        self.progress.subscribe()
-    }
-
     /// Returns a guard for a flush of this file that is about to enter the operation log. The caller keeps the guard
     /// until the response to the flush has been applied.
     pub(super) fn settling(&self, inode: InodeId) -> impl Send {
         DropGuard::new(inode, move |inode| self.lock().settled(&[inode]))
     }
 
-    /// Waits briefly so that other operations can join the same batch as the operation `number`. Returns early if
-    /// another task stores or needs that operation.
-    pub(super) async fn gather(&self, number: u64) {
-        let (mut progress, mut hurrying) = (self.progress(), self.hurrying.subscribe());
+    /// Waits briefly so that other operations can join a batch. Returns early if another task needs a file's lock.
+    pub(super) async fn gather(&self) {
+        let mut hurrying = self.hurrying.subscribe();
         tokio::select! {
+            biased;
             _ = hurrying.wait_for(|tasks| *tasks > 0) => {}
-            _ = progress.wait_for(|progress| progress.is_lost || progress.stored >= number) => {}
             () = tokio::time::sleep(GATHER) => {}
         }
     }
@@ -183,13 +149,21 @@ impl OperationLog {
         lock.lock().await
     }
 
+    /// Wakes the tasks that wait for operations or closes, and the task that sends them.
+    pub(super) fn announce(&self, state: &LogState) {
+        self.progress.send_replace(());
+        if state.order.is_needed() {
+            self.work.send_replace(());
+        }
+    }
+
     /// Stops the log, and waits until no batch is in flight. The session must have ended.
     pub(super) async fn stop(&self) {
+        let mut progress = self.progress.subscribe();
         loop {
-            let mut progress = self.progress();
             {
                 let mut state = self.state.lock();
-                state.progress.is_lost = true;
+                state.is_lost = true;
                 if !state.is_sending {
                     return self.stopped(&mut state);
                 }
@@ -200,26 +174,24 @@ impl OperationLog {
 
     /// Wakes all tasks that wait for operations, which will not be stored by this `Filesystem`.
     fn stopped(&self, state: &mut LogState) {
-        (state.progress.is_lost, state.is_sending) = (true, false);
-        state.waiting.iter_mut().for_each(|(_, waiting)| waiting.answer_to = None);
-        self.progress.send_replace(state.progress);
+        (state.is_lost, state.is_sending) = (true, false);
+        state.order.drop_answers();
+        self.progress.send_replace(());
     }
 
-    /// Returns the next step for a task that waits until the operations up to this number are stored.
-    pub(super) fn next(&self, number: u64) -> Next<'_> {
-        let mut state = self.state.lock();
-        if state.progress.stored >= number {
-            return Next::Stored;
-        }
-        if state.progress.is_lost {
-            return Next::Lost;
-        }
-        if std::mem::replace(&mut state.is_sending, true) {
-            return Next::Wait;
-        }
-        let length = batch_length(state.waiting.iter().map(|(_, waiting)| &waiting.operation));
-        let batch: Vec<Waiting> = state.waiting.drain(..length).map(|(_, waiting)| waiting).collect();
-        Next::Send(Sending { log: self, batch, is_stored: false })
+    /// Returns the next batch with its operations, if one is to be sent now.
+    pub(super) fn next_batch(&self) -> Option<(Sending<'_>, Vec<LoggedOperation>)> {
+        let state = &mut *self.state.lock();
+        let batch = (!state.is_lost && !state.is_sending).then(|| state.order.next_batch())??;
+        let all = || batch.iter().filter_map(|number| state.order.operations().get_key_value(number));
+        let numbered = all().flat_map(|(number, waiting)| waiting.operations().map(|it| (*number, it.clone())));
+        let (numbers, operations) = numbered.unzip();
+        let has_names = all().any(|(_, waiting)| waiting.is_name());
+        let sent = SentOrder { stored: self.replay_progress.stored(), numbers: batch };
+        let (up_to, last) = (sent.stored + sent.numbers.len() as u64, sent.numbers.last().copied().unwrap_or_default());
+        let kept = has_names.then(|| state.journal.keep(|| Change::Batch(sent.clone()))).flatten();
+        (state.sent, state.is_sending, state.newest_sent) = (Some((sent, kept)), true, state.newest_sent.max(last));
+        Some((Sending { log: self, numbers, up_to, has_ended: false }, operations))
     }
 }
 
@@ -227,7 +199,11 @@ impl LogState {
     /// Returns whether changes may be made locally. Local changes require reserved inode numbers, and are not allowed
     /// after the log has stopped.
     pub(super) fn is_on(&self) -> bool {
-        !self.progress.is_lost && !self.numbers.is_empty()
+        !self.is_lost && !self.numbers.is_empty()
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost
     }
 
     /// Returns the conflicts, for a caller that may add a record.
@@ -238,7 +214,7 @@ impl LogState {
 
     /// Returns whether a caller must wait before it adds another operation.
     pub(super) fn is_full(&self) -> bool {
-        self.waiting.len() >= tunables().log_operations
+        self.length >= tunables().log_operations
     }
 
     /// Returns how many bytes further operations may add to the usage of directories before the log is stored.
@@ -246,33 +222,31 @@ impl LogState {
         tunables().log_added_bytes.saturating_sub(self.added_bytes)
     }
 
-    /// Records that the next operation adds up to this many bytes to the usage of a directory.
-    pub(super) fn charge_next(&mut self, bytes: u64) {
-        self.added.extend((bytes > 0).then_some((self.newest + 1, bytes)));
-        self.added_bytes += bytes;
+    fn is_in_flight(&self, number: u64) -> bool {
+        self.sent.as_ref().is_some_and(|(sent, _)| sent.numbers.binary_search(&number).is_ok())
     }
 
-    /// Returns whether a task that waits for this operation would now send a batch.
-    pub(super) fn would_send(&self, number: u64) -> bool {
-        self.progress.stored < number && !self.is_sending
-    }
-
-    /// Appends the contents of a new file, which add `bytes` to a quota, if they can share a batch with the operation
-    /// `create`. Returns whether they could.
-    pub(super) fn append_contents(&mut self, create: u64, contents: Vec<LoggedOperation>, bytes: u64) -> bool {
-        let first = if create < self.inseparable.end { self.inseparable.start } else { create };
-        let Some(index) = first.checked_sub(self.position().sent + 1).filter(|_| first <= create) else { return false };
-        let earlier = self.waiting.range(index as usize..).map(|(_, waiting)| &waiting.operation);
-        let length = earlier.len() + contents.len();
+    /// Adds the contents of a new file, which add `bytes` to a quota, to the operation `create`. Returns false if that
+    /// operation has been sent, or if a later one affects the file.
+    pub(super) fn append_contents(
+        &mut self,
+        (file, create): (InodeId, u64),
+        contents: Vec<LoggedOperation>,
+        bytes: u64,
+    ) -> bool {
         let limit = tunables().log_added_bytes.min(BATCHES_OF_CONTENTS * tunables().batch_bytes as u64);
-        if self.added_bytes + bytes > limit || fitting(earlier.chain(&contents)) < length {
+        if self.added_bytes + bytes > limit || self.is_in_flight(create) || self.order.newest_of(file) != Some(create) {
             return false;
         }
-        self.charge_next(bytes);
-        for operation in contents {
-            self.append(Waiting { touches: Vec::from_iter(operation.inode), operation, answer_to: None });
+        let fits = |waiting: &&mut Waiting| BatchSize::default().add(waiting.operations().chain(&contents));
+        let Some(waiting) = self.order.get_mut(create).filter(fits) else { return false };
+        for operation in &contents {
+            let buffered = || BufferedOperation { number: create, operation: operation.clone(), touches: vec![file] };
+            waiting.kept.extend(self.journal.keep(|| Change::Operation(buffered())));
         }
-        self.inseparable = first..self.newest + 1;
+        (self.length, self.added_bytes) = (self.length + contents.len(), self.added_bytes + bytes);
+        waiting.added += bytes;
+        waiting.contents.extend(contents);
         self.settlements += 1;
         true
     }
@@ -285,7 +259,7 @@ impl LogState {
 
     /// Records that the response has been applied to these files, or never will be.
     pub(super) fn settled(&mut self, files: &[InodeId]) {
-        self.unsettled.retain(|inode| !files.contains(inode));
+        files.iter().for_each(|inode| _ = self.unsettled.remove(inode));
         self.settlements += 1;
     }
 
@@ -302,29 +276,28 @@ impl LogState {
     /// Returns whether operations should be stored even though no caller is waiting for them. That is the case if there
     /// are many operations or if the oldest operation has reached `age`.
     pub(super) fn is_due(&self, age: Duration) -> bool {
-        let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
-        is_old || self.waiting.len() >= tunables().log_operations_due
-    }
-
-    /// Returns the number of the newest operation.
-    pub(super) fn newest(&self) -> u64 {
-        self.newest
+        let oldest = self.order.operations().iter().find(|(number, _)| !self.is_in_flight(**number));
+        let in_flight = self.sent.as_ref().map_or(0, |(sent, _)| sent.numbers.len());
+        oldest.is_some_and(|(_, waiting)| waiting.since.elapsed() >= age)
+            || self.length - in_flight >= tunables().log_operations_due
     }
 
     /// Returns the current position of the log.
     pub(super) fn position(&self) -> LogPosition {
-        let sent = self.newest - self.waiting.len() as u64;
-        LogPosition { made: self.newest_made, sent, stored: self.progress.stored }
+        let (made, unstored) = (self.order.newest_name(), self.order.operations().iter());
+        let oldest = unstored.take_while(|(number, _)| **number <= made).find(|(_, waiting)| waiting.is_name());
+        let stored = oldest.map_or(self.order.newest(), |(number, _)| number - 1);
+        LogPosition { made, sent: self.newest_sent.max(stored), stored }
     }
 
     /// Returns the number of operations that are waiting to be stored.
     pub(super) fn unsent(&self) -> u64 {
-        if self.progress.is_lost { 0 } else { self.newest - self.progress.stored }
+        if self.is_lost { 0 } else { self.length as u64 }
     }
 
     /// Returns the number of the newest unstored operation that affects an inode.
     pub(super) fn newest_of(&self, inode: InodeId) -> Option<u64> {
-        self.touched.get(&inode).copied()
+        self.order.newest_of(inode)
     }
 
     /// Records that the client has a use for the log, and returns whether the log [is on](Self::is_on) already.
@@ -335,7 +308,8 @@ impl LogState {
 
     /// Returns whether more inode numbers should be reserved.
     pub(super) fn needs_numbers(&self, min: u64) -> bool {
-        (self.is_wanted || !self.held.is_empty()) && self.numbers_left() < min
+        let left: u64 = self.numbers.iter().map(|(next, end)| end - next).sum();
+        (self.is_wanted || !self.held.is_empty()) && left < min
     }
 
     /// Adds a range of newly reserved inode numbers.
@@ -358,204 +332,88 @@ impl LogState {
         }
     }
 
-    /// Returns how many reserved inode numbers are left.
-    pub(super) fn numbers_left(&self) -> u64 {
-        self.numbers.iter().map(|(next, end)| end - next).sum()
-    }
-
-    /// Appends an operation. Returns the operation's number and a list of inodes. The list has each affected inode for
-    /// which no earlier operation is waiting to be stored.
+    /// Adds an operation. Returns its number, and the inodes that no other unstored operation affects.
+    ///
+    /// A successor needs no releases, because it finds out which registrations the session has. Of a flush it needs only
+    /// the place, because the file's buffers keep their changes until the cluster has responded.
     pub(super) fn append(&mut self, mut waiting: Waiting) -> (u64, Vec<InodeId>) {
-        self.newest += 1;
-        let number = self.newest;
-        if waiting.answer_to.is_none() && !matches!(waiting.operation.mutation, Mutation::Release { .. }) {
-            self.newest_made = number;
+        (self.length, self.added_bytes) = (self.length + 1, self.added_bytes + waiting.added);
+        waiting.answer_to.take_if(|_| self.is_lost);
+        let (number, first) = self.order.add(waiting);
+        if let Some(waiting) = self.order.get_mut(number) {
+            let kept = match waiting.flushed() {
+                Some(file) => self.journal.keep(|| Change::Flush(number, file)),
+                None if waiting.is_name() => self.journal.keep(|| {
+                    let (operation, touches) = (waiting.operation.clone(), waiting.touches.clone());
+                    Change::Operation(BufferedOperation { number, operation, touches })
+                }),
+                None => None,
+            };
+            waiting.kept.extend(kept);
         }
-        if waiting.is_replayed() {
-            self.kept
-                .extend(self.journal.keep(|| Change::Operation(waiting.buffered(number))).map(|kept| (number, kept)));
-        }
-        let first = waiting.touches.iter().copied().filter(|inode| self.touched.insert(*inode, number).is_none());
-        let first = first.collect();
-        if self.progress.is_lost {
-            waiting.answer_to = None;
-        }
-        self.waiting.push_back((Instant::now(), waiting));
         (number, first)
     }
 
-    /// Returns the operations that a successor may have to store. A batch that is in flight is missing, so the caller
-    /// waits for [`OperationLog::stop`] first.
-    pub(super) fn buffered(&self) -> Vec<BufferedOperation> {
-        let numbered = (self.newest + 1 - self.waiting.len() as u64..).zip(&self.waiting);
-        let replayed = numbered.filter(|(_, (_, waiting))| waiting.is_replayed());
-        replayed.map(|(number, (_, waiting))| waiting.buffered(number)).collect()
-    }
-}
-
-impl Waiting {
-    /// Returns whether a successor stores the operation. It does not need the releases, because it finds out which
-    /// registrations the session has.
-    fn is_replayed(&self) -> bool {
-        !matches!(self.operation.mutation, Mutation::Release { .. })
+    /// Records the close of a file that has unstored changes.
+    pub(super) fn close(&mut self, file: InodeId, user: Option<u32>) {
+        self.order.close(file, user, |number| self.journal.keep(|| Change::Flush(number, file)));
     }
 
-    fn buffered(&self, number: u64) -> BufferedOperation {
-        BufferedOperation { number, operation: self.operation.clone(), touches: self.touches.clone() }
+    /// Removes the closes that a file's flush has covered, and returns whether there were any.
+    pub(super) fn end_covered(&mut self, file: InodeId) -> bool {
+        let ended = self.order.end_covered(file);
+        ended.iter().flatten().for_each(|kept| self.journal.forget(*kept));
+        !ended.is_empty()
+    }
+
+    /// Returns the operations that a successor may have to store, and the places of the flushes between them.
+    pub(super) fn buffered(&self) -> Buffered {
+        let mut operations = Vec::new();
+        for (&number, waiting) in self.order.operations().iter().filter(|(_, waiting)| waiting.is_name()) {
+            for operation in waiting.operations().cloned() {
+                let file = operation.inode.filter(|_| operation.is_contents());
+                let touches = file.map_or_else(|| waiting.touches.clone(), |file| vec![file]);
+                operations.push(BufferedOperation { number, operation, touches });
+            }
+        }
+        let mut buffered = Buffered { operations, flushes: self.order.flush_places(), ..Buffered::default() };
+        buffered.arrange(&self.sent.as_ref().map(|(sent, _)| sent.clone()).unwrap_or_default());
+        buffered
     }
 }
 
 impl Sending<'_> {
-    /// Returns the number of the last operation before the batch.
-    pub(super) fn begins_after(&self) -> u64 {
-        self.log.lock().progress.stored
-    }
-
-    /// Returns one flag for each operation in the batch. The flag is true if no later operation in the log affects any
-    /// of the same inodes.
-    pub(super) fn newest(&self) -> Vec<bool> {
-        let state = self.log.lock();
-        let is_newest = |(number, waiting): (u64, &Waiting)| {
-            waiting.touches.iter().all(|inode| state.newest_of(*inode) == Some(number))
-        };
-        (state.progress.stored + 1..).zip(&self.batch).map(is_newest).collect()
-    }
-
-    /// Records that the cluster has stored the batch. Returns the inodes whose operations are now all stored.
-    pub(super) fn stored(&mut self) -> Vec<InodeId> {
-        self.is_stored = true;
-        let mut state = self.log.lock();
-        state.is_sending = false;
-        let mut untouched = Vec::new();
-        for waiting in &self.batch {
-            state.progress.stored += 1;
-            let number = state.progress.stored;
-            for inode in &waiting.touches {
-                if state.touched.get(inode) == Some(&number) {
-                    state.touched.remove(inode);
-                    untouched.push(*inode);
-                }
+    /// Ends the batch, and removes the operations with these numbers, which have their results. The others are sent again.
+    /// Also returns the inodes that no operation affects any more.
+    pub(super) fn end(mut self, is_stored: bool, numbers: &[u64]) -> (Vec<Ended>, Vec<InodeId>) {
+        self.has_ended = true;
+        let (state, mut untouched) = (&mut *self.log.lock(), Vec::new());
+        self.log.replay_progress.settle(if is_stored { self.up_to } else { 0 });
+        let mut ended = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let Some(waiting) = state.order.remove(number, &mut untouched) else { continue };
+            state.length -= 1 + waiting.contents.len();
+            state.added_bytes -= waiting.added;
+            waiting.kept.iter().for_each(|kept| state.journal.forget(*kept));
+            if let Some(file) = waiting.flushed().filter(|_| is_stored) {
+                state.end_covered(file);
             }
+            let is_newest = waiting.touches.iter().all(|inode| state.newest_of(*inode).is_none());
+            ended.push(Ended { number, waiting, is_newest });
         }
-        let stored = state.progress.stored;
-        while let Some((_, bytes)) = state.added.pop_front_if(|(number, _)| *number <= stored) {
-            state.added_bytes -= bytes;
-        }
-        self.log.replay_progress.settle(stored);
-        while let Some((_, kept)) = state.kept.pop_front_if(|(number, _)| *number <= stored) {
+        if let Some((_, Some(kept))) = state.sent.take() {
             state.journal.forget(kept);
         }
-        self.log.progress.send_replace(state.progress);
-        untouched
+        state.is_sending = false;
+        self.log.progress.send_replace(());
+        (ended, untouched)
     }
 }
 
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
-        if self.is_stored {
-            return;
+        if !self.has_ended {
+            self.log.stopped(&mut self.log.lock());
         }
-        let (mut state, now) = (self.log.lock(), Instant::now());
-        self.batch.drain(..).rev().for_each(|waiting| state.waiting.push_front((now, waiting)));
-        self.log.stopped(&mut state);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_proto::clock::Timestamp;
-    use cairn_proto::name::Name;
-    use cairn_proto::tunables::Tunables;
-
-    use super::*;
-
-    fn unlink(touches: &[u64]) -> Waiting {
-        let mutation = Mutation::Unlink { parent: InodeId(1), name: Name::new(&b"name"[..]).unwrap() };
-        let operation = LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation };
-        Waiting { operation, touches: touches.iter().copied().map(InodeId).collect(), answer_to: None }
-    }
-
-    #[test]
-    fn one_batch_goes_out_at_a_time_and_in_order() {
-        let log = OperationLog::new(JournalLink::default());
-        let per_batch = tunables().operations_per_batch / tunables().unlink_cost;
-        for _ in 0..=per_batch {
-            log.lock().append(unlink(&[7]));
-        }
-        assert_eq!(log.lock().append(unlink(&[7, 8])).1, [InodeId(8)]);
-        let Next::Send(mut first) = log.next(1) else { panic!("nobody sends") };
-        assert_eq!(first.batch.len(), per_batch);
-        assert!(first.newest().iter().all(|is_newest| !is_newest));
-        assert!(matches!(log.next(1), Next::Wait));
-        assert!(first.stored().is_empty(), "later ones touch the inode");
-        assert!(matches!(log.next(1), Next::Stored));
-        let newest = log.lock().newest();
-        let Next::Send(mut rest) = log.next(newest) else { panic!("nobody sends") };
-        assert_eq!(rest.stored(), [InodeId(7), InodeId(8)]);
-        assert_eq!(log.lock().newest_of(InodeId(7)), None);
-    }
-
-    #[test]
-    fn a_batch_takes_more_of_other_operations_than_of_unlinks() {
-        let mutation = Mutation::RemoveDirectory { parent: InodeId(1), name: Name::new(&b"name"[..]).unwrap() };
-        let operation = LoggedOperation { mutation, ..unlink(&[]).operation };
-        assert_eq!(batch_length(std::iter::repeat(&operation)), tunables().operations_per_batch);
-    }
-
-    /// Tries every sequence of seven creates, contents and batches for four files.
-    #[test]
-    fn contents_always_share_the_batch_of_their_create() {
-        Tunables { operations_per_batch: 5, unlink_cost: 1, ..Tunables::PRODUCTION }.install();
-        let of_file = |file, mutation| LoggedOperation { inode: Some(file), mutation, ..unlink(&[]).operation };
-        let send = |log: &OperationLog| {
-            let newest = log.lock().newest();
-            let Next::Send(mut sending) = log.next(newest) else { return false };
-            let batch = Vec::from_iter(sending.batch.iter().map(|waiting| &waiting.operation));
-            let has_create = |file| batch.iter().any(|other| other.inode == file && !other.is_contents());
-            assert!((1..=5).contains(&batch.len()) && batch.iter().all(|operation| has_create(operation.inode)));
-            sending.stored();
-            true
-        };
-        let mut outcomes = HashSet::new();
-        for order in 0..5u64.pow(7) {
-            let (log, mut creates) = (OperationLog::new(JournalLink::default()), HashMap::new());
-            for inode in (0..7).map(|step| InodeId(order / 5u64.pow(step) % 5)) {
-                if inode == InodeId(0) {
-                    send(&log);
-                } else if let Some(&create) = creates.get(&inode) {
-                    let mutation = Mutation::SetAttributes { inode, changes: Default::default() };
-                    outcomes.insert(log.lock().append_contents(create, vec![of_file(inode, mutation)], 0));
-                } else {
-                    let operation = of_file(inode, unlink(&[]).operation.mutation);
-                    creates.insert(inode, log.lock().append(Waiting { operation, ..unlink(&[]) }).0);
-                }
-            }
-            while send(&log) {}
-        }
-        assert_eq!(outcomes.len(), 2);
-    }
-
-    #[test]
-    fn a_failed_batch_stops_the_log_and_remains_for_a_successor() {
-        let log = OperationLog::new(JournalLink::default());
-        log.lock().append(unlink(&[]));
-        let Next::Send(sending) = log.next(1) else { panic!("nobody sends") };
-        log.lock().append(unlink(&[]));
-        drop(sending);
-        assert!(matches!(log.next(2), Next::Lost));
-        assert!(log.progress().borrow().is_lost && !log.lock().is_on());
-        assert_eq!(Vec::from_iter(log.lock().buffered().iter().map(|buffered| buffered.number)), [1, 2]);
-    }
-
-    #[test]
-    fn numbers_are_used_up() {
-        let mut state = LogState::default();
-        state.numbers.extend([(5, 7), (9, 10)]);
-        let mut taken = Vec::new();
-        while let Some(number) = state.next_number() {
-            taken.push(number.0);
-            state.take_number();
-        }
-        assert_eq!(taken, [5, 6, 9]);
     }
 }

@@ -2,6 +2,7 @@
 //! have stopped in the middle of any request, so the cluster's record is the starting point.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::lock_spans::{self, LockSpan};
@@ -15,6 +16,9 @@ use crate::cluster::ClientError;
 use crate::filesystem::Filesystem;
 use crate::handover::SavedLocks;
 use crate::open_files::OpenReference;
+
+/// The delay before a release that has failed is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// What the cluster has recorded for the session.
 #[derive(Debug, Default)]
@@ -133,7 +137,10 @@ impl Holdings {
         let inodes: Vec<InodeId> = exclusive.map(|holding| holding.inode).collect();
         // After a conflict, the cluster needs a release even if no claim is left.
         for inodes in inodes.chunks(tunables().leases_per_message).chain(inodes.is_empty().then_some(&[][..])) {
-            submit(core, Mutation::GiveUpExclusive { inodes: inodes.to_vec() }).await?;
+            // Nothing recalls a claim, so it would keep other clients from the file's locks for as long as the session.
+            while !submit(core, Mutation::GiveUpExclusive { inodes: inodes.to_vec() }).await? {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
         }
         let mut duplicates = Vec::new();
         for holding in self.0.values() {

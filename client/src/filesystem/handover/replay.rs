@@ -16,9 +16,11 @@ use tokio::time::Instant;
 
 use crate::cluster::{Charge, ClientError};
 use crate::filesystem::Filesystem;
-use crate::filesystem::delegations::replay;
-use crate::handover::{Barrier, Buffered, BufferedFile, BufferedOperation, LostName, Remains, Subject};
+use crate::filesystem::delegations::replay::{self, Replayed, Step};
+use crate::filesystem::writeback::Uploaded;
+use crate::handover::{Buffered, BufferedFile, BufferedOperation, LostName, Remains};
 use crate::loss_reports::{self, Loss};
+use crate::open_files::FileState;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::settings::MountSettings;
 
@@ -29,31 +31,123 @@ const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(50), Duration::
 /// How long a replay waits for space. It ends well before a supervisor gives its successor up.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Stores the operation log and then the files. What the cluster refuses is reported as lost. Returns the namespace
-/// operations that are lost.
+/// Stores the operation log with the files that were closed in between, and then the other files. What the cluster
+/// refuses is reported as lost, and so are all operations after it. Returns those operations.
 ///
 /// # Errors
 /// Fails if the session has ended again.
 pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<LoggedOperation>, ClientError> {
     let (buffered, progress) = (&remains.buffered, &remains.progress);
-    let mut replayed = replay::unstored(progress, &buffered.operations).len();
-    let mut files: BTreeMap<InodeId, &BufferedFile> = buffered.files.iter().map(|(id, file)| (*id, file)).collect();
+    let open = BTreeSet::from_iter(remains.tables.handles.iter().map(|handle| handle.inode));
+    let files = buffered.files.iter().map(|(id, file)| (*id, file)).collect();
+    let stored = replay::unstored(progress, &buffered.operations).len();
+    let mut replay = Replay { core, open, deadline: Instant::now() + SPACE_TIMEOUT, files, stored };
     let mut lost = Vec::new();
-    if let Some((refused, error)) = replay::replay(&*core.shared.backend, progress, &buffered.operations).await? {
+    if let Some(error) = replay.store_log(remains).await? {
+        let refused = replay::unstored(progress, &buffered.operations).to_vec();
         let created = refused.iter().filter_map(|refused| refused.operation.inode);
-        let never_created = created.filter_map(|inode| files.remove_entry(&inode)).collect();
-        replayed -= refused.len();
+        let never_created = created.filter_map(|inode| replay.files.remove_entry(&inode)).collect();
+        replay.stored -= refused.len();
         lost = logged(&refused);
         report(core, refused, never_created, &error).await;
     }
-    let open: BTreeSet<InodeId> = remains.tables.handles.iter().map(|handle| handle.inode).collect();
-    let deadline = Instant::now() + SPACE_TIMEOUT;
-    let stores: Vec<_> =
-        files.into_iter().map(|(inode, file)| store_file(core, inode, file, open.contains(&inode), deadline)).collect();
-    let stored: Vec<bool> = stream::iter(stores).buffer_unordered(FILES_AT_ONCE).try_collect().await?;
-    replayed += stored.into_iter().filter(|is_stored| *is_stored).count();
-    metrics::counter!(MOUNT_REPLAYED_CHANGES).increment(replayed as u64);
+    let stores = Vec::from_iter(replay.files.iter().map(|(inode, file)| replay.store_file(*inode, file)));
+    let losses: Vec<_> = stream::iter(stores).buffer_unordered(FILES_AT_ONCE).try_collect().await?;
+    let stored = replay.stored + losses.iter().filter(|loss| loss.is_none()).count();
+    metrics::counter!(MOUNT_REPLAYED_CHANGES).increment(stored as u64);
     Ok(lost)
+}
+
+/// A replay in progress.
+struct Replay<'r> {
+    core: &'r Filesystem,
+    /// The files that applications have open.
+    open: BTreeSet<InodeId>,
+    /// The end of the wait for space.
+    deadline: Instant,
+    /// The files that are neither stored nor reported yet.
+    files: BTreeMap<InodeId, &'r BufferedFile>,
+    /// The number of operations and files for the metric.
+    stored: usize,
+}
+
+impl Replay<'_> {
+    /// Stores the log up to the first loss, and returns the cause of that. The closed files are uploaded together, and are
+    /// committed in the batches. One that fails takes the ordinary flush at its place.
+    async fn store_log(&mut self, remains: &Remains) -> Result<Option<ClientError>, ClientError> {
+        let (steps, backend) = (replay::steps(&remains.progress, &remains.buffered), &*self.core.shared.backend);
+        let closed = steps.iter().filter_map(|step| if let Step::Flush(file) = step { Some(*file) } else { None });
+        let uploads = Vec::from_iter(closed.map(|file| self.upload(file)));
+        let uploaded: Vec<_> = stream::iter(uploads).buffer_unordered(FILES_AT_ONCE).collect().await;
+        let (mut uploaded, mut rest) = (BTreeMap::from_iter(uploaded.into_iter().flatten()), &steps[..]);
+        while let Some(step) = rest.first() {
+            if let Step::Flush(inode) = *step
+                && !uploaded.contains_key(&inode)
+            {
+                if let Some(file) = self.files.remove(&inode)
+                    && let Some(error) = self.store_file(inode, file).await?
+                {
+                    return Ok(Some(error));
+                }
+                (rest, self.stored) = (&rest[1..], self.stored + 1);
+                continue;
+            }
+            let flush_of = |file| uploaded.get(&file).map(|flush: &Uploaded| flush.operation.clone());
+            match replay::replay_batch(backend, &remains.progress, rest, &flush_of).await? {
+                Replayed::Stored(count) => {
+                    for step in rest.split_off(..count).unwrap_or_default() {
+                        let Step::Flush(file) = step else { continue };
+                        uploaded.remove(file).into_iter().for_each(Uploaded::committed);
+                        self.stored += usize::from(self.files.remove(file).is_some());
+                    }
+                }
+                Replayed::Undone(files) => files.iter().for_each(|file| drop(uploaded.remove(file))),
+                Replayed::Refused(error) => return Ok(Some(error)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Uploads a file whose changes fit into one flush. Appends may need a recall, for which a batch must not wait.
+    async fn upload(&self, inode: InodeId) -> Option<(InodeId, Uploaded)> {
+        let buffered = self.files.get(&inode).filter(|file| !file.attributes.appends())?;
+        let reference = self.core.shared.files.reference(inode, OpenMode::Read);
+        let is_whole = self.restore(reference.file(), buffered, 0) == buffered.writes.len();
+        let mut uploaded = None;
+        if is_whole {
+            uploaded = self.core.writeback.upload_replayed(RequestId::random(), reference.file()).await;
+        }
+        reference.file().lock().buffer.discard();
+        Some((inode, uploaded?))
+    }
+
+    /// Buffers as many writes as fit into one flush, from the one at `next`. Returns the index of the first that remains.
+    fn restore(&self, file: &FileState, buffered: &BufferedFile, next: usize) -> usize {
+        // The charge lets the data use the write reserve, as it could before the crash.
+        let reservation = self.core.shared.backend.space_reservation();
+        file.lock().buffer.restore(buffered, next, |cost| reservation.charge_acknowledged(cost))
+    }
+
+    /// Passes a file's changes through the ordinary flush. If they are lost, reports that and returns the cause.
+    async fn store_file(&self, inode: InodeId, buffered: &BufferedFile) -> Result<Option<ClientError>, ClientError> {
+        let (core, mut next) = (self.core, 0);
+        let reference = core.shared.files.reference(inode, OpenMode::Read);
+        loop {
+            next = self.restore(reference.file(), buffered, next);
+            match core.writeback.flush_replayed(RequestId::random(), reference.file(), self.deadline).await {
+                Ok(()) if next == buffered.writes.len() => return Ok(None),
+                Ok(()) => {}
+                Err(error) if core.has_lost_its_session() => return Err(error),
+                // The session itself had removed the file's last name, and no application can read the data.
+                Err(ClientError::Fs(FsError::NotFound)) if !self.open.contains(&inode) => return Ok(None),
+                Err(error) => {
+                    let error = if error == FsError::NotFound.into() { FsError::Stale.into() } else { error };
+                    report(core, Vec::new(), vec![(inode, buffered)], &error).await;
+                    return Ok(Some(error));
+                }
+            }
+        }
+    }
 }
 
 /// Reports all buffered changes as lost, because their session cannot be continued. Returns the namespace operations
@@ -124,41 +218,12 @@ async fn mark_file_at(core: &Filesystem, name: LostName) {
 }
 
 fn unstored(remains: &Remains) -> (Vec<BufferedOperation>, Vec<(InodeId, &BufferedFile)>) {
-    let operations = replay::acknowledged(&replay::unstored(&remains.progress, &remains.buffered.operations));
+    let operations = replay::unstored(&remains.progress, &remains.buffered.operations).to_vec();
     (operations, remains.buffered.files.iter().map(|(inode, file)| (*inode, file)).collect())
 }
 
 fn logged(operations: &[BufferedOperation]) -> Vec<LoggedOperation> {
     operations.iter().map(|buffered| buffered.operation.clone()).collect()
-}
-
-/// Passes a file's changes through the ordinary flush. Returns whether they are stored.
-async fn store_file(
-    core: &Filesystem,
-    inode: InodeId,
-    buffered: &BufferedFile,
-    is_open: bool,
-    deadline: Instant,
-) -> Result<bool, ClientError> {
-    let reference = core.shared.files.reference(inode, OpenMode::Read);
-    let (file, reservation) = (reference.file(), core.shared.backend.space_reservation());
-    let mut next = 0;
-    loop {
-        // The charge lets the data use the write reserve, as it could before the crash.
-        next = file.lock().buffer.restore(buffered, next, |cost| reservation.charge_acknowledged(cost));
-        match core.writeback.flush_replayed(RequestId::random(), file, deadline).await {
-            Ok(()) if next == buffered.writes.len() => return Ok(true),
-            Ok(()) => {}
-            Err(error) if core.has_lost_its_session() => return Err(error),
-            // The session itself had removed the file's last name, and no application can read the data.
-            Err(ClientError::Fs(FsError::NotFound)) if !is_open => return Ok(false),
-            Err(error) => {
-                let error = if error == FsError::NotFound.into() { FsError::Stale.into() } else { error };
-                report(core, Vec::new(), vec![(inode, buffered)], &error).await;
-                return Ok(false);
-            }
-        }
-    }
 }
 
 /// Saves lost changes in the recovery directory, and makes the applications' next calls fail.
@@ -176,9 +241,8 @@ async fn report(
     // No user could acknowledge the loss of a file that does not exist.
     let never_created: BTreeSet<InodeId> = operations.iter().filter_map(|lost| lost.operation.inode).collect();
     for (inode, file) in &files {
-        let users = Vec::from_iter(file.writers.iter().map(|user| Barrier { subject: Subject::Mount, user: *user }));
         match never_created.contains(inode) {
-            true => core.shared.files.losses.barriers.raise(users),
+            true => core.shared.files.losses.stop_names(*inode, &file.writers),
             false => core.shared.files.losses.record_writers(*inode, &file.writers),
         }
     }

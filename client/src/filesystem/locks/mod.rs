@@ -399,13 +399,7 @@ impl Locks {
         ticket: u64,
     ) -> Result<bool, ClientError> {
         let mutation = Mutation::SetLock { lock, ticket, behind: false };
-        let result = loop {
-            match self.router.submit(request, mutation.clone()).await {
-                Err(ClientError::Fs(FsError::Conflict)) => self.shared.wait_for_end_of_claim("lock").await?,
-                result => break result?,
-            }
-        };
-        match result {
+        match self.router.submit(request, mutation).await? {
             // The recovery may have listed the applications' locks already, and then releases this one.
             _ if self.shared.backend.has_session_ended() => Err(self.shared.session_is_over()),
             MutationResult::Done => {

@@ -93,24 +93,9 @@ component! {
 }
 
 impl Reader {
-    /// Returns the attributes of an inode. If a file has buffered changes and its lease has run out, another client may
-    /// have changed the file. The flush then decides whether the changes are kept, so that an application never sees
-    /// lost changes on top of the other client's.
-    #[boxed]
+    /// Returns the attributes of an inode.
     pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
-        let attributes = self.lookups.attributes(request, inode).await?;
-        let Some(file) = self.shared.files.get(inode).filter(|file| self.is_in_doubt(file)) else {
-            return Ok(attributes);
-        };
-        // A failed flush either keeps the changes, or records their loss for the next fsync.
-        let _ = self.writeback.flush_for_other(request, &file).await;
         self.lookups.attributes(request, inode).await
-    }
-
-    fn is_in_doubt(&self, file: &FileState) -> bool {
-        let inner = file.lock();
-        let lease = inner.exclusive_lease;
-        !inner.buffer.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
     }
 
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
@@ -305,7 +290,7 @@ impl Reader {
     fn try_read_handle(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<(Bytes, PageMark)> {
         let (file, end) = (handle.file(), offset.saturating_add(length.into()));
         let is_leased = self.cache.try_attributes(file.inode).is_some() || self.is_in_prefix(file, end);
-        if !is_leased || self.is_in_doubt(file) || self.shared.returned_pages.has_any(file.inode) {
+        if !is_leased || self.shared.returned_pages.has_any(file.inode) {
             return None;
         }
         let view = view(file, offset, u64::from(length));
@@ -329,7 +314,7 @@ fn view(file: &FileState, offset: u64, length: u64) -> View {
     let inner = file.lock();
     let end = inner.shown_size().min(offset.saturating_add(length));
     let dirty = if offset < end { inner.shown_bytes(offset, end) } else { Vec::new() };
-    let (remote_size, version) = (inner.known.size(), inner.known.version());
+    let (remote_size, version) = (inner.stored_size(), inner.known.version());
     View { end, remote_size, version, dirty, pages: inner.pages.mark(), extents: Vec::new() }
 }
 

@@ -11,7 +11,7 @@
 //! the prefix.
 //!
 //! Clients that write or lock one file take turns with the lease. If only such clients are waiting, this client finishes
-//! its turn before the first step.
+//! its turn before the first step. It also lets an application finish a rewrite of the file.
 //!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
 //! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients
@@ -31,7 +31,7 @@ use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{LeaseRecall, OpenMode, RecallScope};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -94,6 +94,8 @@ impl Recalls {
         let LeaseRecall { inode, ticket, exclusive, last_name, scope, options } = recall;
         let Some(_handling) = begin_handling(&self.tickets, ticket) else { return };
         self.shared.kernel().recalled(inode);
+        let rewritten = self.shared.files.get(inode).filter(|_| exclusive);
+        let _rewrites_wait = OptionFuture::from(rewritten.map(FileState::finish_rewrite)).await;
         let turn_over = if exclusive { turns::finish(&self.shared, inode, options).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();
@@ -154,7 +156,7 @@ impl Recalls {
     /// Drops the attributes, the listing and these entries of a directory, if the other entries are worth keeping.
     /// Otherwise returns false, and the caller must drop everything.
     async fn keep_other_entries(&self, directory: InodeId, names: &[Name], now: Duration) -> bool {
-        // Under a delegation that the leader has revoked, the cache can have entries that the cluster lacks.
+        // Under a delegation, the cache can have entries that the cluster lacks.
         if self.delegations.inspect(|held| held.holds(directory)) {
             return false;
         }
@@ -232,7 +234,7 @@ impl Recalls {
     /// Stores what the exclusive leases on files cover, and releases them. New writes wait until that is complete.
     async fn release(&self, request: RequestId, leases: LeaseRelease<'_>, reason: Reason) {
         // The client sends a release even if it has no record of the lease. The response that grants the lease may
-        // still be in flight. The steps are also the same if the leader has revoked the lease in the meantime.
+        // still be in flight.
         //
         // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
         // ending. A concurrent open needs that record. Otherwise the open could obtain a new lease. The release that is

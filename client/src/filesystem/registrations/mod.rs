@@ -125,13 +125,12 @@ impl Registrations {
         Ok(())
     }
 
-    /// Requests the exclusive lease on a file that is open for writing. Does nothing if the lease is already held or
-    /// is unlikely to pay. Returns whether writes may be buffered.
-    pub(super) async fn acquire_exclusive(
+    /// Locks the registrations of a file that is open for writing, and registers it if it was opened for a lone write.
+    async fn register_writer(
         self: &Arc<Self>,
         request: RequestId,
         file: &Arc<FileState>,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<Registering, ClientError> {
         forbid_in_release("the registration of a file");
         let registering = file.lock_registrations().await;
         if file.lock().registration(OpenMode::Write).is_missing() {
@@ -139,6 +138,33 @@ impl Registrations {
             let _reference = self.shared.files.reference(file.inode, OpenMode::Write);
             self.register_locked(request, &registering, OpenMode::Write).await?;
         }
+        Ok(registering)
+    }
+
+    /// Works like [`Self::acquire_exclusive`] for a rewrite, which needs the lease whether or not it pays.
+    pub(super) async fn acquire_to_rewrite(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+    ) -> Result<bool, ClientError> {
+        let registering = self.register_writer(request, file).await?;
+        let may_buffer = || file.lock().exclusive_lease.may_buffer(&self.shared.leases.time());
+        let is_registered = file.lock().registration(OpenMode::Write).is_registered();
+        if is_registered && !may_buffer() {
+            let mutation = typed!(Mutation::AcquireToRewrite { inode: file.inode });
+            self.open_in_cluster(request, &registering, OpenMode::Write, mutation).await?;
+        }
+        Ok(may_buffer())
+    }
+
+    /// Requests the exclusive lease on a file that is open for writing. Does nothing if the lease is already held or
+    /// is unlikely to pay. Returns whether writes may be buffered.
+    pub(super) async fn acquire_exclusive(
+        self: &Arc<Self>,
+        request: RequestId,
+        file: &Arc<FileState>,
+    ) -> Result<bool, ClientError> {
+        let registering = self.register_writer(request, file).await?;
         let is_locked = self.shared.locks.concerns(file.inode);
         {
             let mut inner = file.lock();
@@ -229,6 +255,10 @@ impl Registrations {
     /// The future must be polled to completion, because the phase must not end while the release is in flight.
     pub(super) async fn send_release(&self, request: RequestId, leases: LeaseRelease<'_>, sending: Vec<Releasing>) {
         debug_assert!(leases.inodes().iter().eq(sending.iter().map(|sending| &sending.file.inode)));
+        // The wait for a stuck file must not delay the releases of other files.
+        if leases.inodes().iter().any(|inode| self.delegations.follows_close(*inode)) {
+            drop(self.delegations.store_log_before(leases.inodes(), None).await);
+        }
         self.releases.send(leases.inodes(), |inodes| self.give_up(request, inodes)).await;
         drop(leases);
         for sending in sending {

@@ -27,9 +27,9 @@ use self::mutation_properties::{Follows, MutationProperties, Shortcut, Visible, 
 use self::room_requests::RoomRequests;
 use self::suspended_entries::SuspendedEntries;
 use super::cache::MetadataCache;
-use super::delegations::Delegations;
+use super::delegations::{Delegations, NextName, is_removal};
 use super::shared::Shared;
-use crate::calls::context::Context;
+use crate::calls::context::{Context, user};
 use crate::calls::outcomes;
 use crate::calls::release_task::{forbid_in_release, is_release};
 use crate::cluster::slot_pool::SlotClass;
@@ -198,7 +198,9 @@ impl Router {
         }
         let record = record.as_ref();
         let mut result = self.route_once(write, record, request, mutation, expected_dentries.clone(), acquire).await;
-        if matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) && !is_release() {
+        // The log may be waiting for a flush.
+        let may_wait = !is_release() && !matches!(mutation, Mutation::Flush { .. });
+        if matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) && may_wait {
             self.room_requests.ask().await;
             self.delegations.store_whole_log().await?;
             let acquire = pin!(std::future::ready(false));
@@ -238,6 +240,16 @@ impl Router {
                 return Ok(result);
             }
         }
+        let name = self.next_name(mutation);
+        if let Some(name) = name {
+            let is_stopped = || self.shared.files.losses.barriers.stops_names(name.user);
+            let was_stopped = is_stopped();
+            self.delegations.store_closed_files(name).await?;
+            // The call has passed the gate before one of those files was lost.
+            if is_stopped() && !was_stopped {
+                return Err(FsError::Io.into());
+            }
+        }
         let removed = self.stop_changes_in_removed(request, mutation, &expected_dentries).await;
         let is_visible_at_once = match properties.visible {
             Visible::AtOnce => true,
@@ -267,18 +279,17 @@ impl Router {
         suspended.invalidate_kernel(&suspended.inodes()).await;
         suspended.suspend(self.found_names.take(mutation)).await;
         let (mut settling, mut _sent) = (None, None);
-        let outcome = match (&suspended.inodes()[..], properties.shortcut) {
-            // A successor finds the outcome of a write by its stamp, so the write needs a request of its own.
-            (&[inode], Shortcut::Log(file))
-                if write.is_none()
-                    && record.is_none()
-                    && self.delegations.performs_mutations_locally()
-                    && self.has_exclusive_lease(file) =>
-            {
-                settling = Some(self.delegations.settling(inode));
-                self.delegations.send_with_log(inode, mutation.clone()).await
+        let mut affected = suspended.inodes();
+        affected.extend(removed.iter().flat_map(LeaseRelease::inodes));
+        if let Mutation::GiveUpExclusive { inodes } = mutation {
+            affected.extend(inodes);
+        }
+        let outcome = match properties.shortcut {
+            Shortcut::Log(file) if self.delegations.performs_mutations_locally() && self.has_exclusive_lease(file) => {
+                settling = Some(self.delegations.settling(file));
+                self.delegations.send_with_log(file, mutation.clone()).await
             }
-            _ => match self.store_log_before(properties.follows).await {
+            _ => match self.store_log_before(properties.follows, &affected, name).await {
                 Ok(()) => {
                     _sent = deadline.map(|deadline| self.shared.sent.enter(suspended.inodes(), deadline));
                     self.shared.backend.submit(request, mutation.clone(), suspended.clone()).await
@@ -338,13 +349,28 @@ impl Router {
         })
     }
 
-    /// Waits until the cluster has stored the logged operations that must precede a mutation.
-    async fn store_log_before(&self, follows: Follows) -> Result<(), ClientError> {
+    /// Describes a mutation that changes directory entries, and must therefore follow the files that were closed.
+    fn next_name(&self, mutation: &Mutation) -> Option<NextName> {
+        let (parent, name) = mutation.entries().next()?;
+        let is_removal = is_removal(mutation);
+        let removed = is_removal.then(|| self.cache.try_lookup(parent, name)?.ok()).flatten();
+        let user = if let Mutation::Create { uid, .. } = mutation { Some(*uid) } else { user() };
+        Some(NextName { user, is_removal, removed: removed.filter(|it| it.links == 1).map(|it| it.inode) })
+    }
+
+    /// Waits until the cluster has stored the logged operations that must precede a mutation of these inodes.
+    async fn store_log_before(
+        &self,
+        follows: Follows,
+        inodes: &[InodeId],
+        name: Option<NextName>,
+    ) -> Result<(), ClientError> {
         match follows {
             Follows::Nothing => Ok(()),
-            Follows::LocalChanges => self.delegations.store_local_changes().await,
+            Follows::LocalChanges => self.delegations.store_local_changes(inodes, name).await,
             Follows::Inode(inode) => self.delegations.store_log_of(inode).await,
-            Follows::Everything => self.delegations.store_whole_log().await,
+            Follows::Close(file) => self.delegations.store_log_before_flush(file).await,
+            Follows::Everything => self.delegations.store_log_before(inodes, name).await,
         }
     }
 

@@ -23,8 +23,8 @@ pub(super) enum Shortcut {
     None,
     /// The client can perform the mutation locally while it holds the necessary delegations.
     Local,
-    /// The cluster decides the mutation's outcome. If the client holds this file's exclusive lease, the mutation is
-    /// sent through the operation log, so that many such mutations share one message.
+    /// The mutation is a flush. If the client holds this file's exclusive lease, it is sent through the operation log, so
+    /// that many flushes share one message.
     Log(InodeId),
 }
 
@@ -40,6 +40,8 @@ pub(super) enum Follows {
     LocalChanges,
     /// The logged operations that affect this inode must be stored first.
     Inode(InodeId),
+    /// The logged operations that precede the close of this file must be stored first, or all if it was not closed.
+    Close(InodeId),
     /// All logged operations must be stored first.
     Everything,
 }
@@ -99,13 +101,9 @@ impl MutationProperties {
             writes_back: WritesBack::Nothing,
             after_timeout: AfterTimeout::Abandon,
         };
-        let flush = |inode| Self { visible: UnlessLeased(inode), writes_back: WritesBack::Changes(inode), ..base };
         match *mutation {
             Mutation::Create { .. } => {
                 Self { shortcut: Local, follows: Follows::LocalChanges, visible: AtOnce, ..base }
-            }
-            Mutation::SetAttributes { inode, changes } if changes.was_kept_in_memory() => {
-                Self { shortcut: Log(inode), ..flush(inode) }
             }
             Mutation::SetAttributes { .. }
             | Mutation::Link { .. }
@@ -123,19 +121,26 @@ impl MutationProperties {
             | Mutation::PublishFile { .. }
             | Mutation::ChangeMode { .. }
             | Mutation::RemoveIf { .. } => Self { visible: AtOnce, ..base },
-            Mutation::CommitStored { inode, append: false, .. } => {
-                Self { shortcut: Log(inode), after_timeout: Send, ..flush(inode) }
-            }
-            Mutation::CommitStored { inode, append: true, .. } => Self { after_timeout: Send, ..flush(inode) },
-            Mutation::Commit { inode, .. } | Mutation::CommitMerged { inode, .. } => {
+            Mutation::Flush { inode, .. } => Self {
+                shortcut: Log(inode),
+                follows: Follows::Close(inode),
+                visible: UnlessLeased(inode),
+                writes_back: WritesBack::Changes(inode),
+                after_timeout: Send,
+            },
+            Mutation::Commit { inode, .. }
+            | Mutation::CommitStored { inode, .. }
+            | Mutation::CommitMerged { inode, .. } => {
                 Self { visible: UnlessLeased(inode), after_timeout: Send, ..base }
             }
-            Mutation::Open { inode, .. } | Mutation::AcquireExclusive { inode } => {
-                Self { follows: Follows::Inode(inode), ..base }
-            }
+            Mutation::Open { inode, .. }
+            | Mutation::AcquireExclusive { inode }
+            | Mutation::AcquireToRewrite { inode } => Self { follows: Follows::Inode(inode), ..base },
             Mutation::Release { .. } => Self { shortcut: Local, after_timeout: Send, ..base },
-            Mutation::GiveUpExclusive { .. } | Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => {
-                Self { after_timeout: Send, ..base }
+            Mutation::GiveUpExclusive { .. } => Self { after_timeout: Send, ..base },
+            // A flush may wait for these, so their sender leaves out the inodes that have logged operations.
+            Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => {
+                Self { follows: Follows::Nothing, after_timeout: Send, ..base }
             }
             Mutation::SetLock { lock, .. } => {
                 Self { follows: Follows::Inode(lock.inode), writes_back: WritesBack::Locks(lock.inode), ..base }

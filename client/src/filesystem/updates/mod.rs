@@ -3,6 +3,7 @@
 
 mod permissions;
 mod ranges;
+mod rewrites;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::lookups::Lookups;
 use super::reads::extents::LiveExtents;
+use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
@@ -58,6 +60,7 @@ component! {
         router: Arc<Router>,
         access_times: Arc<AccessTimes>,
         lookups: Arc<Lookups>,
+        registrations: Arc<Registrations>,
         writeback: Arc<Writeback>,
     }
 }
@@ -93,13 +96,17 @@ impl Updates {
                 .and_then(|_| self.cache.unlinked().change(inode, &changes))
                 .ok_or(FsError::Stale.into()),
             Ok(emptied) if changes.size == Some(0) => {
-                // Nothing can build on the lost changes of a file that an application has emptied.
-                if self.shared.files.losses.take(inode, caller.user()) {
-                    self.shared.files.losses.note_reported(inode);
-                }
+                self.end_losses(caller, inode);
                 Ok(emptied)
             }
             result => result,
+        }
+    }
+
+    /// Nothing can build on the lost changes of a file that an application has emptied.
+    fn end_losses(&self, caller: Caller, emptied: InodeId) {
+        if self.shared.files.losses.take(emptied, caller.user()) {
+            self.shared.files.losses.note_reported(emptied);
         }
     }
 
@@ -170,7 +177,7 @@ impl Updates {
             // A range operation always leads to the next data version, and a truncation only if it changes the size.
             let previous = DataVersion(fresh.data_version.0.saturating_sub(1));
             let done = if let MutationResult::Ranged { done, .. } = result { done } else { 0 };
-            // The lease may have run out meanwhile, but its claim would have refused this change after another client's.
+            // The lease may have run out meanwhile, but the session would have ended before another client's change.
             let is_leased = inner.exclusive_lease.owns_memory();
             // If a recall is committing, the version may be the result of that commit.
             let is_alone = is_leased && file.changing().try_lock().is_some();
@@ -194,7 +201,7 @@ impl Updates {
     }
 
     /// Buffers attribute changes under the exclusive lease until the next flush. Returns `None` if the changes cannot
-    /// be buffered. A change of the file's length is never buffered.
+    /// be buffered. A change of the file's length is not among them.
     fn set_in_memory(&self, caller: Caller, inode: InodeId, changes: &AttributeChanges) -> Option<Attributes> {
         let file = self.shared.files.get(inode)?;
         let shown = {

@@ -218,7 +218,9 @@ impl Updates {
     #[boxed]
     pub async fn leaves_copy_to_kernel(&self, source: &FileHandle, to: &FileHandle) -> bool {
         let (from, file) = (source.file(), to.file());
-        let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= SMALL_BYTES);
+        // Only buffered data is stored together with the truncation of a rewrite.
+        let most = if file.lock().buffer.replaces() { self.shared.settings.commit_batch_bytes } else { SMALL_BYTES };
+        let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= most);
         let is_alone = !self.cache.recent_recalls().contains(from.inode, self.shared.leases.time().now);
         let leaves = is_small && is_alone && from.inode != file.inode && !to.synchronous;
         if leaves {

@@ -45,7 +45,7 @@ pub(crate) async fn run(writeback: Weak<Writeback>) {
                     // A file whose create is unsent is stored more cheaply together with it.
                     writeback.delegations.new_files().log_contents_of(&file);
                     writeback.flush_in_background(file, Scope::All);
-                } else if stored >= writeback.shared.settings.commit_batch_bytes || (pressed && stored > 0) {
+                } else if writeback.is_worth_commit(&file, stored) || (pressed && stored > 0) {
                     writeback.flush_in_background(file, Scope::Stored);
                 } else if pressed && writeback.reservation.is_pressed() && no_upload_under_way(&file) {
                     writeback.flush_in_background(file, Scope::All);
@@ -70,7 +70,7 @@ fn no_upload_under_way(file: &FileState) -> bool {
 fn drop_synced_if_removed(file: &FileState) -> bool {
     let mut inner = file.lock();
     let is_removed = inner.known.newest().is_some_and(|known| known.links == 0) && !inner.is_open();
-    is_removed && inner.buffer.dirty().owed_bytes() == 0 && inner.buffer.drop_synced_start()
+    is_removed && !inner.buffer.owes_bytes() && inner.buffer.drop_synced_start()
 }
 
 /// The data that a background flush commits.
@@ -84,6 +84,11 @@ pub(crate) enum Scope {
 }
 
 impl Writeback {
+    /// Returns whether this many uploaded bytes should be committed ahead of the others. A rewrite is stored as a whole.
+    fn is_worth_commit(&self, file: &FileState, stored: u64) -> bool {
+        stored >= self.shared.settings.commit_batch_bytes && !file.lock().buffer.replaces()
+    }
+
     /// Starts a background flush of a file, unless one is already waiting or running.
     pub(crate) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
         if file.lock().buffer.flushes_in_background(true) {
@@ -138,9 +143,7 @@ impl Writeback {
                 return;
             }
             let stored = file.lock().buffer.dirty().stored_prefix_bytes();
-            if stored >= writeback.shared.settings.commit_batch_bytes
-                || (stored > 0 && writeback.reservation.is_pressed())
-            {
+            if writeback.is_worth_commit(&file, stored) || (stored > 0 && writeback.reservation.is_pressed()) {
                 writeback.flush_in_background(file, Scope::Stored);
             }
         });

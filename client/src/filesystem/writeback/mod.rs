@@ -3,6 +3,8 @@
 //! storage (guarantee P2 in `docs/guarantees.md`).
 
 pub(super) mod background_flush;
+pub(super) mod closed_files;
+mod commits;
 pub(super) mod discard;
 mod flush_queue;
 mod synced_writes;
@@ -10,18 +12,17 @@ mod synced_writes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::extent::{Extent, NewExtent};
-use cairn_proto::ids::{Generation, InodeId, PoolId, RequestId};
+use cairn_proto::ids::{InodeId, PoolId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
-use cairn_proto::protocol::metadata::{Attributes, Mutation};
 use cairn_proto::tunables::tunables;
-use cairn_proto::typed;
 use cairn_runtime::boxed;
+pub(crate) use commits::Uploaded;
 use futures::future::try_join_all;
 pub use synced_writes::SyncScope;
 use tokio::time::Instant;
 
+use self::commits::With;
 use self::flush_queue::{FlushPermits, FlushQueue};
 use super::access_times::AccessTimes;
 use super::delegations::{Delegations, cancel_signal};
@@ -29,12 +30,11 @@ use super::router::Router;
 use super::shared::Shared;
 use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
-use crate::blocks::upload::{Refusal, Upload};
+use crate::blocks::upload::Upload;
 use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::Loss;
-use crate::open_files::dirty_map::Committing;
-use crate::open_files::{Changing, FileState};
+use crate::open_files::{BufferedChanges, Changing, FileState};
 
 /// The delay before a replay that has failed is repeated.
 const REPLAY_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -43,11 +43,8 @@ const REPLAY_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// data rarely reads that data back soon.
 const REMEMBERED_BLOCK_BYTES: usize = 256 << 10;
 
-/// A commit that this client has made.
-struct Committed {
-    attributes: Attributes,
-    written: Vec<Extent>,
-}
+/// A flush is stuck if it has transferred nothing for this time, which covers the failure of a server.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 component! {
     /// Uploads and commits the changes that files have buffered.
@@ -163,7 +160,7 @@ impl Writeback {
         spared: Duration,
         permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
-        if file.lock().buffer.is_clean() {
+        if self.is_done(file, BufferedChanges::is_clean) {
             return Ok(());
         }
         let mut permits = permits;
@@ -173,6 +170,7 @@ impl Writeback {
             let mut inner = file.lock();
             let inline = inner.fits_inline();
             let (owed, all_writes) = inner.buffer.begin_flush(inline, spared);
+            self.delegations.begin_flush(file.inode, all_writes.is_some());
             (inner.buffer.dirty().uploads(), owed, all_writes)
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
@@ -180,24 +178,40 @@ impl Writeback {
         if let Err(error) = stored {
             // The attribute changes are sent even though the upload has failed, because they need no chunk server. If
             // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
-            // must be stored before that client makes its own changes.
+            // must be stored before that client makes its own changes. A truncation may free the space that is missing.
             cancel_signal();
-            return self.send_pending(request, file).await.and(Err(error));
+            self.delegations.begin_flush(file.inode, false);
+            let with = if matches!(error, ClientError::NoSpace { .. }) { With::Both } else { With::Attributes };
+            return self.commit_parts(request, file, &[], with).await.and(Err(error));
         }
         // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
         // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in memory.
-        self.commit_parts(request, file, &owed).await?;
+        self.commit_parts(request, file, &owed, With::Both).await?;
         if let Some(mark) = all_writes {
             file.lock().buffer.stored(&self.shared.journal, mark);
         }
-        self.send_pending(request, file).await
+        self.delegations.end_flush(file.inode);
+        Ok(())
+    }
+
+    /// Returns whether a file's buffer satisfies `is_done`. No name waits for the file any more if all of it is stored.
+    fn is_done(&self, file: &FileState, is_done: impl FnOnce(&BufferedChanges) -> bool) -> bool {
+        let inner = file.lock();
+        if inner.buffer.is_stored() {
+            self.delegations.end_closes(file.inode);
+        }
+        is_done(&inner.buffer)
     }
 
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
     #[boxed]
     async fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         if !error.is_temporary() {
-            return self.discard_changes(file, error).await;
+            if !self.delegations.precedes_name(file.inode) {
+                return self.discard_changes(file, error).await;
+            }
+            // Only a successor can drop the names that follow the file. It makes one more attempt first.
+            self.shared.backend.metadata().abandon();
         }
         if matches!(error, ClientError::NoSpace { .. }) {
             self.reservation.mark_full(self.shared.leases.time().now);
@@ -223,88 +237,12 @@ impl Writeback {
             match parts {
                 None => return self.flush_locked(request, file).await,
                 Some(parts) if parts.is_empty() => return Ok(()),
-                Some(parts) => self.commit_parts(request, file, &parts).await?,
-            }
-        }
-    }
-
-    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more ranges
-    /// than fit into one mutation.
-    async fn commit_parts(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        parts: &[Committing],
-    ) -> Result<(), ClientError> {
-        let committed = loop {
-            let extents = Vec::from_iter(parts.iter().filter_map(Committing::extent));
-            if extents.is_empty() {
-                return Ok(());
-            }
-            let answer = self.commit_extents(request, file, extents).await;
-            // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
-            match answer.as_ref().err().and_then(Refusal::of) {
-                Some(refusal) => {
-                    refusal.apply_to(parts.iter().map(|part| &part.upload));
-                    try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
+                Some(parts) => {
+                    self.delegations.begin_flush(file.inode, false);
+                    self.commit_parts(request, file, &parts, With::Truncation).await?;
                 }
-                None => break answer?,
             }
-        };
-        parts.iter().for_each(|part| part.upload.committed());
-        {
-            let mut inner = file.lock();
-            inner.buffer.committed(parts);
-            self.shared.files.committed(&mut inner, committed.written, committed.attributes);
         }
-        self.shared.files.unmark_if_clean(file);
-        Ok(())
-    }
-
-    /// Commits extents to the metadata group. Their data must be durable or inline.
-    #[boxed]
-    async fn commit_extents(
-        &self,
-        request: RequestId,
-        file: &FileState,
-        extents: Vec<(NewExtent, Generation)>,
-    ) -> Result<Committed, ClientError> {
-        let (extents, generations): (Vec<_>, Vec<_>) = extents.into_iter().unzip();
-        let written: Vec<Extent> = extents.iter().map(|new| new.extent.clone()).collect();
-        let minimum_size = written.last().map_or(0, Extent::end);
-        let (mtime, clear_suid_sgid) = file.lock().buffer.effects_of_commit();
-        let (inode, append) = (file.inode, false);
-        let commit = typed!(Mutation::CommitStored {
-            inode,
-            extents,
-            generations,
-            append,
-            minimum_size,
-            mtime,
-            clear_suid_sgid
-        });
-        let (attributes, _) = self.router.apply(request, commit).await?;
-        Ok(Committed { attributes, written })
-    }
-
-    /// Sends the buffered attribute changes. They must be sent after the data, because a commit also sets some
-    /// attributes.
-    #[boxed]
-    async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        let Some(pending) = file.lock().buffer.begin_sending() else { return Ok(()) };
-        if pending.atime.is_some() {
-            self.access_times.access_time_is_set(file.inode).await;
-        }
-        let mutation = typed!(Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() });
-        let attributes =
-            self.router.apply(request, mutation).await.inspect_err(|_| file.lock().buffer.end_sending(None))?;
-        {
-            let mut inner = file.lock();
-            inner.merge(attributes);
-            inner.buffer.end_sending(Some(pending));
-        }
-        self.shared.files.unmark_if_clean(file);
-        Ok(())
     }
 
     pub(super) async fn store(
@@ -341,6 +279,7 @@ impl Writeback {
             report
         };
         self.shared.files.unmark_if_clean(file);
+        self.delegations.end_closes(file.inode);
         match report {
             Some(report) => report.await,
             None => tracing::debug!(inode = %file.inode, %error, "a flush failed, but it had nothing left to write"),

@@ -13,6 +13,7 @@ use cairn_runtime::boxed;
 use tokio::sync::oneshot;
 
 use super::Writeback;
+use super::commits::With;
 use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
@@ -40,6 +41,7 @@ impl Writeback {
         if !handle.writable {
             return Ok(());
         }
+        self.delegations.closed(handle.file(), handle.user(), false);
         let may_buffer = handle.file().lock().exclusive_lease.may_buffer(&self.shared.leases.time());
         let result = if may_buffer { Ok(()) } else { self.sync_handle(request, handle, SyncScope::Everything).await };
         handle.pending_failure().map_or(result, Err)
@@ -144,13 +146,8 @@ impl Writeback {
 
     /// Puts all earlier writes to a file on stable storage (guarantee P2).
     async fn sync_file(&self, request: RequestId, file: &Arc<FileState>, wanted: SyncScope) -> Result<(), ClientError> {
-        {
-            let inner = file.lock();
-            if inner.buffer.dirty().owed_bytes() == 0
-                && (wanted == SyncScope::Bytes || inner.buffer.pending().is_none())
-            {
-                return Ok(());
-            }
+        if self.is_done(file, |buffer| buffer.is_stored() || (wanted == SyncScope::Bytes && !buffer.owes_bytes())) {
+            return Ok(());
         }
         crate::calls::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(file.ordering()).await;
@@ -185,20 +182,22 @@ impl Writeback {
             if inner.buffer.dirty().owed_bytes() > 0 && inner.exclusive_lease.turn().count_sync() {
                 return None;
             }
-            inner.buffer.sync_inline()?
+            let extents = inner.buffer.sync_inline()?;
+            self.delegations
+                .begin_flush(file.inode, wanted == SyncScope::Everything || inner.buffer.pending().is_none());
+            extents
         };
-        let mut committed = Ok(());
-        if !extents.is_empty() {
-            let answer = self.commit_extents(request, file, extents).await;
+        let with = if wanted == SyncScope::Everything { With::Both } else { With::Truncation };
+        let answer = self.commit(request, file, extents, with).await;
+        let result = {
             let mut inner = file.lock();
             inner.buffer.synced(answer.is_ok());
-            committed = answer.map(|it| self.shared.files.committed(&mut inner, it.written, it.attributes));
-        }
-        self.shared.files.note_changes(file);
-        let result = match committed {
-            Ok(()) if wanted == SyncScope::Everything => self.send_pending(request, file).await,
-            result => result,
+            answer.map(|committed| committed.into_iter().for_each(|committed| self.end_commit(&mut inner, committed)))
         };
+        self.shared.files.unmark_if_clean(file);
+        if result.is_ok() {
+            self.delegations.end_flush(file.inode);
+        }
         if let Err(error) = &result {
             self.flush_failed(file, error).await;
         }

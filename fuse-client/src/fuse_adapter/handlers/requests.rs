@@ -256,8 +256,15 @@ impl FuseAdapter {
         self.perform(call, work, |result| reply_empty(reply, result));
     }
 
-    /// Handles SETATTR. In `asked`, `clear_suid_sgid` is the kernel's flag `kill_suid_gid`.
-    pub(crate) fn change_attributes(&self, mut call: Call, ino: INodeNo, asked: AttributeChanges, reply: ReplyAttr) {
+    /// Handles SETATTR. In `asked`, `clear_suid_sgid` is the kernel's flag `kill_suid_gid`. Linux names no handle
+    /// for the truncation of `open`.
+    pub(crate) fn change_attributes(
+        &self,
+        mut call: Call,
+        (ino, has_handle): (INodeNo, bool),
+        asked: AttributeChanges,
+        reply: ReplyAttr,
+    ) {
         // overlayfs makes its changes as the user who has mounted it, so the kernel's flag may not describe the caller.
         let (may_be_overlay, task) = (self.upper_layers.exist(), call.task());
         let caller = if may_be_overlay { process_of(task) } else { self.identify(&mut call) };
@@ -288,7 +295,11 @@ impl FuseAdapter {
                     .await
                     .map_err(refusal)?;
             }
-            let mut changed = core.updates.set_attributes(caller, inode(ino), changes).await.map_err(refusal)?;
+            let changed = match has_handle {
+                true => core.updates.set_attributes(caller, inode(ino), changes).await,
+                false => core.updates.set_by_name(caller, inode(ino), changes).await,
+            };
+            let mut changed = changed.map_err(refusal)?;
             if let Some(privileges) = copied {
                 changed = Box::pin(privileges.restore(&core, caller, inode(ino))).await?;
             }

@@ -36,6 +36,8 @@ pub(super) fn flush(state: &mut State<'_, '_>, session: SessionId, flush: &Flush
     let truncates = placement == Placement::Replacement;
     if let Some(own_end) = moved_from {
         append_rest(state, session, flush, own_end)?;
+    } else if would_overwrite(state, session, flush)? {
+        return Err(FsError::Conflict.into());
     } else if truncates || !extents.is_empty() {
         commit::write(state, &data, truncates)?;
     }
@@ -44,6 +46,16 @@ pub(super) fn flush(state: &mut State<'_, '_>, session: SessionId, flush: &Flush
     }
     state.affected.returned.insert(id);
     Ok(MutationResult::Attributes(read::requested_inode(state.view(), id)?.attributes(id)))
+}
+
+/// Returns whether appends have outlasted their lease for lack of space, and another session has extended the file since.
+fn would_overwrite(state: &State<'_, '_>, session: SessionId, flush: &Flush<'_>) -> Result<bool, Fault> {
+    let (Placement::Appended | Placement::AppendedUnderLock, [first, ..]) = (flush.placement, flush.extents) else {
+        return Ok(false);
+    };
+    Ok(read::exclusive_holder(state.view(), flush.inode)? != Some(session)
+        && !claims::is_held(state.view(), session, flush.inode)?
+        && read::file(state.view(), flush.inode)?.size > first.extent.offset)
 }
 
 /// Returns the attribute changes that a flush makes. Data that has moved is newer than other sessions' writes, so it

@@ -150,7 +150,8 @@ impl Supervisor {
     }
 
     /// Starts successors until one of them serves the mount, for at most [`SUCCESSOR_TIMEOUT`]. On a hard mount, one
-    /// that is running by then may continue, because it gives up by itself unless it waits for the cluster.
+    /// that is running by then may continue until an unmount, because it gives up by itself unless it waits for the
+    /// cluster.
     async fn start_successor(&mut self, held: HeldMount) -> io::Result<Started> {
         tracing::warn!("the mount has no client; starting a successor");
         let (deadline, is_hard) = (Instant::now() + SUCCESSOR_TIMEOUT, self.is_hard);
@@ -158,10 +159,16 @@ impl Supervisor {
         let mut started = Started::Failed(1);
         let may_try = |stopping: Option<Instant>| stopping.is_none_or(|since| since.elapsed() < STORE_TIMEOUT);
         while held.is_connected() && may_try(self.stopping) && Instant::now() < deadline {
+            let is_too_late = async {
+                sleep_until(deadline).await;
+                while is_hard && held.is_connected() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            };
             match self.spawn(Some(&held)) {
                 Ok(mut client) => tokio::select! {
                     result = self.until_serving(&mut client, true) => started = result?,
-                    () = sleep_until(deadline), if !is_hard => client.kill()?,
+                    () = is_too_late => client.kill()?,
                 },
                 Err(error) => tracing::error!(%error, "cannot start a successor"),
             }

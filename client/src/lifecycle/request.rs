@@ -33,7 +33,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 /// A request that has made no progress for this long is logged as waiting. A failover takes less time.
 const LOG_AFTER: Duration = Duration::from_secs(10);
 
-/// How a request waits. It ends early if its caller is killed, or if it times out on a soft mount.
+/// How a request waits. It ends early if its caller is killed, at a shutdown, or if it times out on a soft mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// After an early end, the work finishes a change that it has begun, and begins no other.
@@ -160,6 +160,7 @@ async fn early_end(
             biased;
             _ = bound.wait(is_killed) => {}
             Some(()) = OptionFuture::from(longest_wait.map(tokio::time::sleep)) => {}
+            () = serving.until_stopped() => {}
             () = log => {}
         }
     })

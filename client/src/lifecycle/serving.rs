@@ -38,6 +38,8 @@ pub struct Serving {
     wanted: Notify,
     /// The number of requests that have been waiting for long, and since when there have been any.
     waiting: Mutex<(usize, Instant)>,
+    /// Whether the client is shutting down, and has stopped waiting for the cluster.
+    has_stopped: watch::Sender<bool>,
     /// The late requests, which can outlast a session.
     pub(super) order: Arc<Order<Subject>>,
 }
@@ -50,6 +52,7 @@ impl Serving {
             refusals: watch::Sender::default(),
             wanted: Notify::new(),
             waiting: Mutex::new((0, Instant::now())),
+            has_stopped: watch::Sender::new(false),
             order: Arc::default(),
         }
     }
@@ -132,6 +135,13 @@ impl Serving {
         std::future::pending::<()>().await;
     }
 
+    /// Completes when [`Self::shut_down`] ends the requests that are still waiting. The exit of the process would not
+    /// end them while one of its threads waits in the kernel for a page or a directory that such a request has locked.
+    pub(super) async fn until_stopped(&self) {
+        // The wait cannot fail, because `self` owns the sender.
+        let _ = self.has_stopped.subscribe().wait_for(|has_stopped| *has_stopped).await;
+    }
+
     /// Fails the calls that are waiting for a new session.
     pub(crate) fn refuse(&self, reason: &str) {
         self.refusals.send_replace(reason.to_owned());
@@ -158,6 +168,7 @@ impl Serving {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         end_recoveries();
+        self.has_stopped.send_replace(true);
         core.close(stored).await
     }
 

@@ -141,6 +141,18 @@ async fn a_write_outlasts_the_chunk_servers_unless_its_caller_is_killed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shutdown_ends_the_calls_that_are_waiting() {
+    let site = Site::start(u64::MAX).await;
+    site.cut_off();
+    let asking = site.call(|core| async move { core.lookups.space(caller(), InodeId::ROOT).await.map(drop) }.boxed());
+    sleep(60 * SECOND).await;
+    assert!(!asking.is_finished());
+    site.serving.shut_down(|| ()).await.expect("nothing is unstored");
+    let ended = timeout(SECOND, asking).await.expect("the call ends").expect("no panic");
+    assert!(matches!(ended, Err(ClientError::TimedOut { .. })), "{ended:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_append_whose_response_is_lost_with_the_session_is_not_repeated() {
     let mut site = Site::start(0).await;
     let (cluster, log) = (site.cluster.clone(), stored(&site.serving.core(), "log", b"a").await);

@@ -98,6 +98,13 @@ impl CallerTask {
         }
     }
 
+    /// Returns whether a signal is certain to end the task, or has made it exit. A signal that dumps core is no longer
+    /// pending then. The read of `stat` could wait for a task in `execve`, but that one has an address space.
+    pub(crate) fn is_killed(self) -> bool {
+        let has_died = || self.read("stat").is_some_and(|line| has_died_of_signal(&line));
+        self.status().is_some_and(|status| status.is_killed() || (!status.has_memory() && has_died()))
+    }
+
     /// Returns whether the client can inspect the task.
     pub(crate) fn is_visible(self) -> bool {
         self.0 != 0 && self.signals().is_some()
@@ -148,6 +155,12 @@ impl CallerTask {
     fn signals(self) -> Option<Signals> {
         Signals::of(&self.status()?)
     }
+}
+
+/// Parses /proc/TID/stat. The low bits of its exit code are the signal, as in a status of waitpid(2).
+fn has_died_of_signal(stat: &str) -> bool {
+    let code = procfs::stat_field(stat, 52).and_then(|code| code.trim().parse::<i32>().ok());
+    code.is_some_and(|code| code & 0x7f != 0)
 }
 
 /// Parses a line of /proc/TID/syscall. A worker of io_uring has no program counter, and its number means nothing.
@@ -210,6 +223,14 @@ mod tests {
         let line = |number: i64, counter| is_rename(&format!("{number} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd {counter}\n"));
         assert_eq!([line(libc::SYS_renameat2, "0x7f0e"), line(libc::SYS_openat, "0x7f0e")], [Some(true), Some(false)]);
         assert_eq!([line(libc::SYS_io_uring_enter, "0x0"), line(-1, "0x7f0e")], [None; 2]);
+    }
+
+    #[test]
+    fn a_process_that_aborts_is_killed_and_one_that_fails_is_not() {
+        let has_died = |code: i32| has_died_of_signal(&format!("7 (a) b) R{} {code}\n", " 0".repeat(48)));
+        assert_eq!([libc::SIGABRT, libc::SIGABRT | 0x80, 0, 3 << 8].map(has_died), [true, true, false, false]);
+        let own = CallerTask(std::process::id());
+        assert!(own.status().is_some_and(|status| status.has_memory()) && !own.is_killed());
     }
 
     #[test]

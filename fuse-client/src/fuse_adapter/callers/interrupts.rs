@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::mem::DropGuard;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_proto::limits::CALL_TIMEOUT;
 use futures::FutureExt;
@@ -11,6 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::caller_task::CallerTask;
+
+/// How often a request looks at a caller for which no interrupt arrives. One that has dumped core gets none for the
+/// requests that close its files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The requests that wait for an interrupt, by the kernel's number.
 #[derive(Default)]
@@ -32,12 +37,12 @@ impl Interrupts {
     /// Completes when the caller has a fatal signal. Applications do not expect a file to fail at other signals. For a
     /// caller that is not visible, any signal may be fatal, so this completes [`CALL_TIMEOUT`] after the first one.
     pub(crate) async fn killed(self: Arc<Self>, unique: u64, task: CallerTask) {
-        self.signaled(unique).await;
-        if task.status().is_none() {
+        if !task.is_visible() {
+            self.signaled(unique).await;
             return tokio::time::sleep(CALL_TIMEOUT).await;
         }
-        while !task.status().is_some_and(|status| status.is_killed()) {
-            self.signaled(unique).await;
+        while !task.is_killed() {
+            let _ = tokio::time::timeout(CHECK_INTERVAL, self.signaled(unique)).await;
         }
     }
 }

@@ -1,6 +1,21 @@
 //! Parses the identity of a thread in /proc/TID/status.
 
 const ENDING: [i32; 5] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGKILL, libc::SIGTERM];
+/// The signals whose default action does not end a process.
+const HARMLESS: [i32; 8] = [
+    libc::SIGCHLD,
+    libc::SIGCONT,
+    libc::SIGSTOP,
+    libc::SIGTSTP,
+    libc::SIGTTIN,
+    libc::SIGTTOU,
+    libc::SIGURG,
+    libc::SIGWINCH,
+];
+
+fn set_of(signals: &[i32]) -> u64 {
+    signals.iter().fold(0, |set, signal| set | (1 << (signal - 1)))
+}
 
 /// The contents of the file.
 pub(crate) struct TaskStatus(pub(crate) String);
@@ -27,22 +42,27 @@ impl TaskStatus {
     }
 
     /// Returns whether one of these signals is pending, and is in none of the sets with these names.
-    fn has_pending(&self, signals: &[i32], unless_in: &[&str]) -> bool {
+    fn has_pending(&self, signals: u64, unless_in: &[&str]) -> bool {
         let union = |names: &[&str]| names.iter().fold(0, |all, name| all | self.mask(name).unwrap_or(0));
-        let pending = union(&["SigPnd:", "ShdPnd:"]) & !union(unless_in);
-        signals.iter().any(|signal| pending & (1 << (signal - 1)) != 0)
+        union(&["SigPnd:", "ShdPnd:"]) & !union(unless_in) & signals != 0
     }
 
     /// Returns whether a pending signal asks the process to end. Linux turns other fatal signals into SIGKILL.
     pub(crate) fn is_asked_to_end(&self) -> bool {
-        self.has_pending(&ENDING, &["SigBlk:"])
+        self.has_pending(set_of(&ENDING), &["SigBlk:"])
     }
 
-    /// Returns whether such a signal is certain to end the process, or is ending it: a process that closes its files
+    /// Returns whether a signal is certain to end the process, or is ending it: a process that closes its files
     /// shows only the original signal. A debugger can suppress all signals but SIGKILL.
     pub(crate) fn is_killed(&self) -> bool {
         let is_traced = self.numbers("TracerPid:").next() != Some(0);
-        self.has_pending(if is_traced { &[libc::SIGKILL] } else { &ENDING }, &["SigBlk:", "SigCgt:", "SigIgn:"])
+        let fatal = if is_traced { set_of(&[libc::SIGKILL]) } else { !set_of(&HARMLESS) };
+        self.has_pending(fatal, &["SigBlk:", "SigCgt:", "SigIgn:"])
+    }
+
+    /// Returns whether the thread has an address space. It gives that up at the start of its exit.
+    pub(crate) fn has_memory(&self) -> bool {
+        !self.field("VmSize:").is_empty()
     }
 
     /// Returns the ID of the thread's process.
@@ -86,6 +106,7 @@ mod tests {
         let is_killed = |tracer, sets| TaskStatus(format!("TracerPid: {tracer}\n{sets}")).is_killed();
         assert!(is_killed(0, "ShdPnd: 2") && is_killed(0, "SigPnd: 4") && is_killed(7, "SigPnd: 100"));
         assert!(!is_killed(7, "ShdPnd: 2") && !is_killed(0, "ShdPnd: 2\nSigCgt: 2") && !is_killed(0, "ShdPnd: 10000"));
+        assert!(is_killed(0, "ShdPnd: 2000") && is_killed(0, "SigPnd: 1000"), "SIGALRM and SIGPIPE are fatal too");
     }
 
     #[test]

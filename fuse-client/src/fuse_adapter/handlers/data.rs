@@ -47,7 +47,7 @@ async fn until_opener_is_killed(kernel: Arc<Kernel>, inode: InodeId) {
     loop {
         tokio::time::sleep(OPENERS_INTERVAL).await;
         let openers = kernel.openers(BTreeSet::from([inode])).await;
-        if openers.iter().any(|opener| CallerTask::of(opener.pid).status().is_some_and(|status| status.is_killed())) {
+        if openers.iter().any(|opener| CallerTask::of(opener.pid).is_killed()) {
             return;
         }
     }

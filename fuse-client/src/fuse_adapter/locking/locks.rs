@@ -8,7 +8,7 @@ use fuser::{Errno, LockType, ReplyEmpty, ReplyLock};
 use super::lock_queue::WaitingLock;
 use super::lock_request::KernelLockRequest;
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::dispatch::{Call, Core};
+use crate::fuse_adapter::dispatch::{Call, Core, check_session};
 use crate::fuse_adapter::replies::reply_empty;
 
 impl FuseAdapter {
@@ -48,7 +48,8 @@ impl FuseAdapter {
         let work = async move |core: Core| {
             core.locks.unlock_lost(asked.inode, asked.owner, asked.range);
             asked.check(&core)?;
-            core.locks.unlock(request, asked.inode, asked.owner, asked.range).await
+            let unlocked = core.locks.unlock(request, asked.inode, asked.owner, asked.range).await;
+            check_session(&core).and(unlocked)
         };
         self.perform(call, work, |result| reply_empty(reply, result));
     }

@@ -82,6 +82,12 @@ pub(crate) fn created() -> Option<Attributes> {
     })?
 }
 
+/// Returns whether an earlier attempt has applied a mutation. A call that can make its change in several ways must not
+/// choose another one then.
+pub(crate) fn has_applied() -> bool {
+    with(|state| !state.applied.is_empty()) == Some(true)
+}
+
 /// Returns whether an earlier attempt of the current call has failed.
 pub(crate) fn is_repeated() -> bool {
     with(|state| state.is_repeated) == Some(true)

@@ -15,6 +15,7 @@ use cairn_proto::typed;
 use cairn_runtime::boxed;
 
 use super::Updates;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::filesystem::{Caller, CallerGroups};
 use crate::open_files::OpenOptions;
@@ -100,7 +101,7 @@ impl Updates {
             AclKind::Access => !known.xattrs.access_acl,
             AclKind::Default => !known.xattrs.default_acl,
         });
-        if acl.is_none() && has_none {
+        if (acl.is_none() && has_none) || outcomes::has_applied() {
             return Ok(());
         }
         // An ACL that is equivalent to plain permission bits is handled as a change of mode. This case is common,

@@ -11,6 +11,7 @@ use cairn_runtime::boxed;
 
 use super::Updates;
 use crate::backend::unexpected;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
 use crate::filesystem::cache::pages::begin_hole;
@@ -222,7 +223,7 @@ impl Updates {
         let most = if file.lock().buffer.replaces() { self.shared.settings.commit_batch_bytes } else { SMALL_BYTES };
         let is_small = self.cache.try_attributes_of(from).is_some_and(|shown| shown.size <= most);
         let is_alone = !self.cache.recent_recalls().contains(from.inode, self.shared.leases.time().now);
-        let leaves = is_small && is_alone && from.inode != file.inode && !to.synchronous;
+        let leaves = is_small && is_alone && from.inode != file.inode && !to.synchronous && !outcomes::has_applied();
         if leaves {
             self.is_read_by_copy(source).await;
         }

@@ -9,6 +9,7 @@ use cairn_runtime::boxed;
 
 use super::Updates;
 use crate::calls::context::check_deadline;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
 use crate::lease::FileLease;
@@ -35,6 +36,7 @@ impl Updates {
             inner.registration(OpenMode::Write).is_used() && inner.size() > 0
         };
         if changes == empties
+            && !outcomes::has_applied()
             && let Some(file) = self.shared.files.get(inode).filter(is_rewritten)
             && let Some(shown) = self.buffer_truncation(caller, &file, !clear_suid_sgid).await?
         {

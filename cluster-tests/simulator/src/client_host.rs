@@ -19,6 +19,7 @@ use crate::contender::Contender;
 use crate::counted_requests::counted;
 use crate::handovers::Handovers;
 use crate::inode_locks::InodeLocks;
+use crate::job::{Home, Job};
 use crate::locker::Locker;
 use crate::network::address_of;
 use crate::planted::Planted;
@@ -86,6 +87,9 @@ pub(crate) async fn run(
         Some(filesystem) if client.workload.has_contenders.load(Ordering::Relaxed) => {
             serve_contenders(&client, filesystem, seeds).await;
         }
+        Some(filesystem) if client.workload.jobs.is_used.load(Ordering::Relaxed) => {
+            serve_jobs(&client, filesystem, seeds).await;
+        }
         Some(filesystem) if client.workload.has_restorers.load(Ordering::Relaxed) => {
             let serving = Arc::new(Serving::new(filesystem));
             cairn_runtime::task::spawn(Restorer::new(serving.clone(), client.workload.clone(), chance).run());
@@ -124,10 +128,20 @@ fn start_programs(client: &Client, filesystem: &Arc<Filesystem>, seeds: Vec<u64>
 /// Runs a contender for each seed, each as another user. Returns when the session is over.
 async fn serve_contenders(client: &Client, filesystem: Arc<Filesystem>, seeds: Vec<u64>) -> Option<()> {
     let (serving, locks) = (Arc::new(Serving::new(filesystem)), Arc::new(InodeLocks::default()));
-    let skips_gate = client.planted == Some(Planted::GateSkipped);
     for (uid, seed) in (1000..).zip(seeds) {
-        let user = User { uid, serving: serving.clone(), locks: locks.clone(), skips_gate };
+        let user = User { uid, serving: serving.clone(), locks: locks.clone(), planted: client.planted };
         cairn_runtime::task::spawn(Contender::new(user, client.life, client.workload.clone(), seed).run());
+    }
+    keep_session(client, &serving).await
+}
+
+/// Works like [`serve_contenders`] for jobs.
+async fn serve_jobs(client: &Client, filesystem: Arc<Filesystem>, seeds: Vec<u64>) -> Option<()> {
+    let (serving, locks) = (Arc::new(Serving::new(filesystem)), Arc::new(InodeLocks::default()));
+    let home = Arc::new(Home::default());
+    for (uid, seed) in (1000..).zip(seeds) {
+        let user = User { uid, serving: serving.clone(), locks: locks.clone(), planted: client.planted };
+        cairn_runtime::task::spawn(Job::new(user, client.life, client.workload.clone(), home.clone(), seed).run());
     }
     keep_session(client, &serving).await
 }

@@ -1,5 +1,6 @@
 //! Counts the requests that a client sends only when it reaches certain limits. The report then shows whether the
-//! workload has exercised these requests. Also records recalls with their acknowledgments, and reports of losses.
+//! workload has exercised these requests. Also records recalls with their acknowledgments, keep-alives, and reports of
+//! losses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +45,11 @@ async fn count(
             }
             acknowledge(&Vec::from_iter(recalls.iter().map(|(ticket, _)| *ticket)));
         }
-        Some(Ok(MetadataRequest::KeepAlive { .. })) => acknowledge(&[]),
+        Some(Ok(MetadataRequest::KeepAlive { session, .. })) => {
+            acknowledge(&[]);
+            let sent = workload.silences.now();
+            return inner.call(address, call).await.inspect(|_| workload.silences.heard(session, sent));
+        }
         Some(Ok(MetadataRequest::ReportLosses { report, .. })) => {
             workload.reached("report of losses");
             workload.revocations.reported(life, report, &workload.history);

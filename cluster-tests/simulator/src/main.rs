@@ -15,6 +15,8 @@ mod faults;
 mod handovers;
 mod inode_locks;
 mod invariants;
+mod job;
+mod job_board;
 mod layout;
 mod locker;
 mod machine;

@@ -10,7 +10,7 @@ use cairn_meta::raft::StateMachineLogic;
 use cairn_meta::storage::engine::Changes;
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Mutation, Placement, Query, QueryResult};
 use parking_lot::Mutex;
 
 use crate::commits::singles;
@@ -99,6 +99,25 @@ impl Observer {
         is_new
     }
 
+    /// Runs the invariants about committed states. `view` is the state after a command that no server has applied
+    /// before.
+    fn check_state(&self, view: &dyn ReadView, command: &Command, outcome: &Outcome) -> Result<(), StorageError> {
+        self.note(self.workload.silences.applied(view, command, outcome)?);
+        let Action::Mutate { stamp, mutation, .. } = &command.action else { return Ok(()) };
+        let jobs = &self.workload.jobs;
+        jobs.rewritten.applied(view)?;
+        for violation in jobs.markers.applied(view, &jobs.rewritten)? {
+            self.workload.reached("stored marker");
+            self.note(violation);
+        }
+        if let Mutation::Flush { inode, placement: Placement::Appended, .. } = mutation
+            && claims::is_held(view, stamp.session, *inode)?
+        {
+            self.workload.reached("append after an expiry");
+        }
+        Ok(())
+    }
+
     /// Tells the workload what a command has done to a session. `view` is the state after the command.
     fn follow_session(&self, view: &dyn ReadView, command: &Command, outcome: &Outcome) -> Result<(), StorageError> {
         let mut given_up = Vec::new();
@@ -167,6 +186,7 @@ impl StateMachineLogic for Observed {
             }
         }
         if is_new {
+            self.observer.check_state(&*tx, command, &outcome)?;
             self.observer.follow_session(&*tx, command, &outcome)?;
         }
         Ok(outcome)

@@ -64,12 +64,20 @@ pub(crate) enum Planted {
     TurnWithoutRecalls,
     /// A client serves requests although their user has lost a lock or a name.
     GateSkipped,
+    /// A close takes its place in the operation log only after the names that follow it.
+    CloseOutOfOrder,
+    /// The truncation of `open` with O_TRUNC is stored at once.
+    TruncationAtOnce,
+    /// The leader lets the leases of a silent client expire before the lease timeout.
+    ExpiryBeforeTimeout,
+    /// A client stores its buffered appends as writes at their offsets, which conflict with the appends of others.
+    AppendsAtOffsets,
 }
 
 impl Planted {
     /// Returns whether the bug is in a client's operation log.
     pub(crate) fn is_in_log(self) -> bool {
-        matches!(self, Self::NamesBeforeCreates | Self::BatchTwice | Self::NumbersGivenTwice)
+        matches!(self, Self::NamesBeforeCreates | Self::BatchTwice | Self::NumbersGivenTwice | Self::AppendsAtOffsets)
     }
 
     /// Returns the story that exposes the bug.
@@ -81,6 +89,9 @@ impl Planted {
             Self::DefragWithoutComparison => Story::Defragmentation,
             Self::FlushAfterSessionEnd => Story::SilentClient,
             Self::GateSkipped => Story::ContestedFiles,
+            Self::CloseOutOfOrder | Self::TruncationAtOnce | Self::ExpiryBeforeTimeout | Self::AppendsAtOffsets => {
+                Story::Jobs
+            }
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
             Self::LeaseEndsSilently | Self::RemovedUnderHolder => Story::WatchedNames,

@@ -1,5 +1,5 @@
 //! Planted bugs of the operation log. A decorator around a client's transport reorders or repeats delegated mutations,
-//! or makes the client reuse inode numbers.
+//! makes the client reuse inode numbers, or turns its appends into ordinary writes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use cairn_net::transport::{Answer, Call, Transport};
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, RequestId, SlotId};
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Stamp};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Placement, Stamp};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
@@ -74,11 +74,18 @@ impl PlantedLog {
     }
 
     async fn call(self: Arc<Self>, address: SocketAddr, mut call: Call) -> Outcome {
-        let request = match call.service {
+        let request: Option<MetadataRequest> = match call.service {
             Service::Metadata => codec::decode(&call.header).ok(),
             _ => None,
         };
         let (stamp, mutation) = match request {
+            Some(mut request) if self.planted == Planted::AppendsAtOffsets => {
+                if let MetadataRequest::Mutate { mutation, .. } = &mut request {
+                    place_at_offsets(mutation);
+                    call.header = codec::encode(&request).expect("it came with as many bytes").into();
+                }
+                return self.transport.call(address, call).await;
+            }
             Some(MetadataRequest::Mutate { stamp, mutation, .. }) => (stamp, mutation),
             _ => return self.transport.call(address, call).await,
         };
@@ -98,6 +105,14 @@ impl PlantedLog {
             }
             _ => self.transport.call(address, call).await,
         }
+    }
+}
+
+fn place_at_offsets(mutation: &mut Mutation) {
+    match mutation {
+        Mutation::Batch { operations } => operations.iter_mut().for_each(|it| place_at_offsets(&mut it.mutation)),
+        Mutation::Flush { placement, .. } if *placement == Placement::Appended => *placement = Placement::Offsets,
+        _ => {}
     }
 }
 

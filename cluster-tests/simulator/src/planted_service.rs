@@ -29,6 +29,8 @@ use crate::planted::Planted;
 
 /// With `NoWaitAfterFailover`, the extra delay before a client learns of a new leader.
 const HEARS_LATE: Duration = Duration::from_millis(400);
+/// With `ExpiryBeforeTimeout`, the silence after which leases expire.
+const SHORT_SILENCE: Duration = Duration::from_millis(1500);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader's read lease lasts on a slow server, which counts time at a tenth of the normal speed.
 const LEASE: Duration = Duration::from_millis(2_500);
@@ -45,6 +47,8 @@ pub(crate) struct PlantedService {
     pinned: Mutex<Pinned>,
     /// When this server stopped leading.
     led_until: Mutex<Option<Instant>>,
+    /// When the last request of each session arrived.
+    heard: Mutex<BTreeMap<SessionId, Instant>>,
 }
 
 /// The inodes that in-flight mutations have pinned, and the sessions that were granted leases on them.
@@ -60,7 +64,7 @@ impl PlantedService {
         // This is higher than any number that clients use.
         let returns = AtomicU64::new(1 << 40);
         let (pinned, led_until) = (Mutex::default(), Mutex::default());
-        let planted = Arc::new(Self { service, group, planted, returns, pinned, led_until });
+        let planted = Arc::new(Self { service, group, planted, returns, pinned, led_until, heard: Mutex::default() });
         if planted.planted == Planted::HandoverKeepsLease {
             cairn_runtime::task::spawn(planted.clone().note_ends());
         }
@@ -122,6 +126,19 @@ impl PlantedService {
                     }
                 }
             }
+        }
+    }
+
+    /// Records a request of a session, and lets the leases of the sessions expire that have been silent for a short
+    /// time.
+    async fn expire_early(&self, incoming: &Incoming, sender: SessionId) {
+        let silent: Vec<_> = {
+            let mut heard = self.heard.lock();
+            heard.insert(sender, Instant::now());
+            heard.extract_if(.., |_, at| at.elapsed() > SHORT_SILENCE).collect()
+        };
+        for (session, _) in silent {
+            drop(self.group.propose(incoming.request, Action::ExpireLocks { session }).await);
         }
     }
 
@@ -278,6 +295,11 @@ impl RequestHandler for PlantedService {
         {
             let message = ChunkControlRequest::OpenDisks { node, address, disks: Vec::new() };
             return self.service.handle(peer, in_memory::incoming(Service::ChunkControl, TIMEOUT, &message)).await;
+        }
+        if self.planted == Planted::ExpiryBeforeTimeout
+            && let Some(sender) = request.as_ref().and_then(MetadataRequest::session)
+        {
+            self.expire_early(&incoming, sender).await;
         }
         if self.planted == Planted::GrantBetweenCheckAndApply {
             return self.grant_pinned(peer, incoming, request).await;

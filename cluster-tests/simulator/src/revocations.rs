@@ -68,7 +68,7 @@ impl Revocations {
         work(self.0.lock().entry(life).or_default())
     }
 
-    /// The cluster has revoked some leases of a life, or all of them if the session has expired.
+    /// The leases and locks of a life have expired. With `has_expired`, so has its session.
     pub(crate) fn revoked(&self, life: Life, has_expired: bool, history: &History) {
         self.with(life, |client| {
             client.revoked_at.push(history.moment());

@@ -77,7 +77,10 @@ pub(crate) fn run(options: Options) -> Report {
     // a recall may wait this long for a silent client.
     let shared = Duration::from_secs(if world_seed.is_multiple_of(2) && !is_flawless { 3 } else { 1 });
     let mut timings = service_timings(shared, is_patient, defrag_delay);
-    if matches!(story, Story::ContestedFiles | Story::FileLocks) && !is_patient && !world_seed.is_multiple_of(3) {
+    if matches!(story, Story::ContestedFiles | Story::FileLocks | Story::Jobs)
+        && !is_patient
+        && !world_seed.is_multiple_of(3)
+    {
         // The leases and locks expire first, and only a long absence ends the session too.
         timings.session_timeout = Duration::from_secs(10);
     }
@@ -194,6 +197,12 @@ impl Run {
     fn finish(mut self, options: Options) -> Report {
         self.violations.extend(self.world.observer.violations());
         self.violations.extend(forbidden_waits());
+        for torn in self.world.workload.jobs.rewritten.judge() {
+            match torn {
+                Some(violation) => self.violations.push(violation),
+                None => self.world.workload.reached("excused part of a rewrite"),
+            }
+        }
         self.violations.extend(self.world.chunks.iter().filter_map(|host| host.violation.lock().take()));
         if self.violations.is_empty() {
             let views: Vec<_> = self.world.metadata.iter().filter_map(|host| Some(host.group()?.view())).collect();

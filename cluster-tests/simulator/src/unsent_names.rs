@@ -20,7 +20,7 @@ pub(crate) struct UnsentNames(Mutex<BTreeMap<Life, Mount>>);
 struct Mount {
     filesystem: Weak<Filesystem>,
     calls: Vec<FinishedCall>,
-    /// The moment of a revocation after which the operation log has not been empty yet.
+    /// The moment of a revocation after which the operation log has had unstored names all the time.
     revoked_at: Option<u64>,
     /// The calls that were stored after a revocation.
     postponed: Vec<Postponed>,
@@ -30,7 +30,7 @@ struct Mount {
 struct FinishedCall {
     /// The call's index in the history.
     place: usize,
-    /// The client's count of delegated mutations when the call began and when it ended.
+    /// The number of the client's newest logged name when the call began and when it ended.
     made: (u64, u64),
 }
 
@@ -51,7 +51,7 @@ impl Mount {
             let postponed = self.revoked_at.map(|at| Postponed { place, revoked_at: at, stored_at: history.moment() });
             self.postponed.extend(postponed);
         }
-        if position.stored == position.made {
+        if position.stored >= position.made {
             self.revoked_at = None;
         }
     }
@@ -66,13 +66,13 @@ impl UnsentNames {
         mount.calls.iter_mut().for_each(|call| call.made = (0, filesystem.delegations.log_position().made));
     }
 
-    /// Returns the number of delegated mutations that a client has performed.
+    /// Returns the number of the newest name in a client's operation log. Closes and flushes have numbers too.
     pub(crate) fn made(&self, life: Life) -> u64 {
         let filesystem = self.0.lock().get(&life).and_then(|mount| mount.filesystem.upgrade());
         filesystem.map_or(0, |filesystem| filesystem.delegations.log_position().made)
     }
 
-    /// Records a call that has returned. `made_before` is the count of delegated mutations when it began.
+    /// Records a call that has returned. `made_before` is the result of [`Self::made`] when it began.
     pub(crate) fn finished(&self, life: Life, call: &Call, place: usize, made_before: u64, history: &History) {
         let made = self.made(life);
         let mut mounts = self.0.lock();

@@ -21,11 +21,14 @@ use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
 use tokio::time::sleep;
 
 use crate::inode_locks::InodeLocks;
+use crate::planted::Planted;
 
 /// How long a program waits for a lock. A silent holder's session expires earlier.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 /// More than any file of these programs holds.
 const READ_BYTES: u32 = 1 << 16;
+/// With `Planted::CloseOutOfOrder`, the delay before the client learns of a close.
+const CLOSE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) type Answer<T> = Result<T, ClientError>;
 
@@ -34,8 +37,7 @@ pub(crate) struct User {
     pub(crate) uid: u32,
     pub(crate) serving: Arc<Serving>,
     pub(crate) locks: Arc<InodeLocks>,
-    /// Planted bug: no request is checked.
-    pub(crate) skips_gate: bool,
+    pub(crate) planted: Option<Planted>,
 }
 
 /// An open file, which is closed when this value is dropped.
@@ -46,6 +48,10 @@ pub(crate) struct Descriptor {
 }
 
 impl Descriptor {
+    pub(crate) fn inode(&self) -> InodeId {
+        self.inode
+    }
+
     fn owner(&self) -> LockOwner {
         LockOwner { kind: LockKind::Flock, id: self.handle }
     }
@@ -70,7 +76,8 @@ impl User {
     }
 
     async fn enter(&self, need: Need) -> Answer<Arc<Filesystem>> {
-        let access = Access { user: Some(self.uid), need: if self.skips_gate { Need::Nothing } else { need } };
+        let need = if self.planted == Some(Planted::GateSkipped) { Need::Nothing } else { need };
+        let access = Access { user: Some(self.uid), need };
         let fs = self.serving.ready().await?;
         fs.gate.admit(&access).await.map(|()| fs)
     }
@@ -86,7 +93,10 @@ impl User {
 
     pub(crate) async fn open(&self, parent: InodeId, entry: &str, write: bool) -> Answer<Descriptor> {
         let inode = self.lookup(parent, entry).await?.ok_or(FsError::NotFound)?;
-        let options = OpenOptions { write, ..OpenOptions::default() };
+        self.open_inode(inode, OpenOptions { write, ..OpenOptions::default() }).await
+    }
+
+    pub(crate) async fn open_inode(&self, inode: InodeId, options: OpenOptions) -> Answer<Descriptor> {
         let handle = self.enter(Need::Nothing).await?.handles.open(self.caller(), inode, options).await?;
         Ok(Descriptor { serving: self.serving.clone(), inode, handle })
     }
@@ -95,14 +105,16 @@ impl User {
         let _lock = self.locks.exclusive([parent]).await;
         let options = OpenOptions { write: true, exclusive: true, ..OpenOptions::default() };
         let fs = self.enter(Need::Names(parent)).await?;
-        let (made, handle) = fs.handles.create(self.caller(), parent, name(entry), 0o666, options).await?;
+        let create = fs.handles.create(self.caller(), parent, name(entry), 0o666, options);
+        let (made, handle) = on_behalf_of(self.uid, create).await?;
         Ok(Descriptor { serving: self.serving.clone(), inode: made.inode, handle })
     }
 
     pub(crate) async fn make_directory(&self, parent: InodeId, entry: &str) -> Answer<InodeId> {
         let _lock = self.locks.exclusive([parent]).await;
         let fs = self.enter(Need::Names(parent)).await?;
-        Ok(fs.names.make_node(self.caller(), parent, name(entry), NewNode::Directory, 0o777).await?.inode)
+        let make = fs.names.make_node(self.caller(), parent, name(entry), NewNode::Directory, 0o777);
+        Ok(on_behalf_of(self.uid, make).await?.inode)
     }
 
     pub(crate) async fn remove_directory(&self, parent: InodeId, entry: &str) -> Answer<()> {
@@ -123,11 +135,15 @@ impl User {
         fs.reader.read(RequestId::random(), &*fs.handles.handle(file.handle)?, 0, READ_BYTES).await
     }
 
-    /// Writes at the start of a file.
+    /// Writes at the start of a file, or at its end if it was opened to append.
     pub(crate) async fn write(&self, file: &Descriptor, bytes: Vec<u8>) -> Answer<()> {
+        self.write_at(file, 0, bytes).await
+    }
+
+    pub(crate) async fn write_at(&self, file: &Descriptor, offset: u64, bytes: Vec<u8>) -> Answer<()> {
         let _lock = self.locks.exclusive([file.inode]).await;
         let fs = self.enter(Need::Data(file.inode, Some(file.handle))).await?;
-        fs.writer.write(self.caller(), &*fs.handles.handle(file.handle)?, 0, Bytes::from(bytes)).await.map(drop)
+        fs.writer.write(self.caller(), &*fs.handles.handle(file.handle)?, offset, Bytes::from(bytes)).await.map(drop)
     }
 
     /// ftruncate(2) to zero.
@@ -136,6 +152,31 @@ impl User {
         let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
         let fs = self.enter(Need::Emptying(file.inode, Some(file.handle))).await?;
         on_behalf_of(self.uid, fs.updates.set_attributes(self.caller(), file.inode, changes)).await.map(drop)
+    }
+
+    /// The request with which Linux truncates a file that it has opened with O_TRUNC.
+    pub(crate) async fn truncate_at_open(&self, file: &Descriptor) -> Answer<()> {
+        if self.planted == Some(Planted::TruncationAtOnce) {
+            return self.empty(file).await;
+        }
+        let _lock = self.locks.exclusive([file.inode]).await;
+        let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
+        let fs = self.enter(Need::Emptying(file.inode, None)).await?;
+        on_behalf_of(self.uid, fs.updates.set_by_name(self.caller(), file.inode, changes)).await.map(drop)
+    }
+
+    /// close(2) of the last descriptor.
+    pub(crate) async fn close(&self, file: Descriptor) -> Answer<()> {
+        if self.planted == Some(Planted::CloseOutOfOrder) {
+            cairn_runtime::task::spawn(async move {
+                sleep(CLOSE_DELAY).await;
+                drop(file);
+            });
+            return Ok(());
+        }
+        let fs = self.enter(Need::Nothing).await?;
+        let handle = fs.handles.handle(file.handle)?;
+        fs.writeback.flush(RequestId::random(), &handle).await
     }
 
     pub(crate) async fn sync(&self, file: &Descriptor) -> Answer<()> {

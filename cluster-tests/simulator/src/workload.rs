@@ -21,6 +21,8 @@ use crate::contest::Contest;
 use crate::invariants::bounded_waiting::Waits;
 use crate::invariants::exclusive_locks::Holders;
 use crate::invariants::prompt_recalls::Recalls;
+use crate::invariants::silent_clients::Silences;
+use crate::job_board::JobBoard;
 use crate::layout::WORKERS;
 use crate::process;
 use crate::revocations::Revocations;
@@ -85,6 +87,7 @@ pub(crate) struct Workload {
     pub(crate) revocations: Revocations,
     pub(crate) recalls: Recalls,
     pub(crate) waits: Waits,
+    pub(crate) silences: Silences,
     pub(crate) snapshots: Mutex<SnapshotRecord>,
     /// Whether clients keep journals. It must be set before the first session is opened.
     pub(crate) is_supervised: AtomicBool,
@@ -104,6 +107,7 @@ pub(crate) struct Workload {
     /// Whether the disks of the metadata servers may be full.
     pub(crate) fills_metadata: AtomicBool,
     pub(crate) contest: Contest,
+    pub(crate) jobs: JobBoard,
     state: Mutex<State>,
 }
 
@@ -133,7 +137,7 @@ struct State {
 }
 
 impl Workload {
-    pub(crate) fn new(history: Arc<History>, cell_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(history: Arc<History>, cell_bytes: usize, lease_timeout: Duration) -> Arc<Self> {
         let state = State {
             phase: Phase::Work,
             last_value: 0,
@@ -159,6 +163,7 @@ impl Workload {
             revocations: Revocations::default(),
             recalls: Recalls::default(),
             waits: Waits::default(),
+            silences: Silences::new(lease_timeout),
             snapshots: Mutex::default(),
             is_supervised: AtomicBool::new(false),
             journals: Mutex::default(),
@@ -170,6 +175,7 @@ impl Workload {
             has_restorers: AtomicBool::new(false),
             fills_metadata: AtomicBool::new(false),
             contest: Contest::default(),
+            jobs: JobBoard::default(),
             state: Mutex::new(state),
         })
     }
@@ -307,7 +313,7 @@ impl Workload {
         self.state.lock().sessions.get(&session).copied()
     }
 
-    /// The cluster has revoked some leases of a session, or all of them if the session has expired.
+    /// The leases and locks of a session have expired. With `has_expired`, so has the session itself.
     pub(crate) fn revoked(&self, session: SessionId, has_expired: bool) {
         if let Some(life) = self.life_of(session) {
             self.reached(if has_expired { "expired session" } else { "revoked lease" });

@@ -117,7 +117,7 @@ impl World {
             ChunkHost::new(node, identity, fork(), planted)
         });
         let chunks: Vec<_> = chunks.collect();
-        let workload = Workload::new(History::new(), cell_bytes);
+        let workload = Workload::new(History::new(), cell_bytes, timings.lease_timeout());
         let disks =
             chunks.iter().take(layout.chunk - usize::from(layout.has_twin)).map(|host| host.disk.clone()).collect();
         let logs = metadata.iter().map(|host| host.log.clone()).collect();
@@ -365,6 +365,7 @@ impl World {
         }
         self.now += TICK;
         self.workload.waits.pass(Duration::from_nanos(TICK));
+        self.workload.silences.pass(Duration::from_nanos(TICK));
     }
 
     /// Ends all processes.

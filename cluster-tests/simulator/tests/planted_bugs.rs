@@ -34,6 +34,26 @@ fn a_request_that_builds_on_a_loss_is_found() {
 }
 
 #[test]
+fn a_marker_that_overtakes_its_data_is_found() {
+    is_found("close-out-of-order", "5");
+}
+
+#[test]
+fn a_truncation_that_is_stored_without_its_data_is_found() {
+    is_found("truncation-at-once", "5");
+}
+
+#[test]
+fn an_expiry_before_the_lease_timeout_is_found() {
+    is_found("expiry-before-timeout", "5");
+}
+
+#[test]
+fn an_append_that_is_lost_in_an_absence_is_found() {
+    is_found("appends-at-offsets", "20");
+}
+
+#[test]
 fn a_grant_between_check_and_apply_is_found() {
     is_found("grant-between-check-and-apply", "10");
 }

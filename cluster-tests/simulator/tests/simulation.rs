@@ -15,6 +15,7 @@ const WITH_OWN_TEST: &[&str] = &[
     "server-outage",
     "file-locks",
     "contested-files",
+    "jobs",
     "trash",
     "full-metadata-disks",
     "quotas",
@@ -146,6 +147,12 @@ fn a_file_lock_has_one_holder_while_clients_and_leaders_fail() {
 #[test]
 fn a_client_that_returns_overrules_nobody() {
     is_survived("contested-files", &["synced update under a lock", "published directory", "loss that a program saw"]);
+}
+
+#[test]
+fn markers_rewrites_and_appends_survive_pauses_and_crashes() {
+    let paths = ["stored marker", "prompt rewrite", "append after an expiry", "recovery from a journal"];
+    plays("jobs", size(8, 60, 1000), "1", &paths);
 }
 
 #[test]

@@ -26,18 +26,20 @@ pub(super) struct FileState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Change {
-    pub(super) cell: u32,
+    /// The first cell, or `None` for an append.
+    pub(super) cell: Option<u32>,
     pub(super) cells: u32,
     pub(super) value: Value,
 }
 
 fn apply(row: &mut Vec<Value>, change: &Change) {
     let Change { cell, cells, value } = change;
-    let end = (cell + cells) as usize;
+    let start = cell.map_or(row.len(), |cell| cell as usize);
+    let end = start + *cells as usize;
     if row.len() < end {
         row.resize(end, 0);
     }
-    row[*cell as usize..end].fill(*value);
+    row[start..end].fill(*value);
 }
 
 impl FileState {
@@ -128,11 +130,11 @@ impl Model for FileBytes {
         match (&event.call, &event.reply) {
             (_, Reply::Refused(_)) => vec![state.clone()],
             (Call::Write { cell, cells, value, .. }, _) => {
-                let change = Change { cell: *cell, cells: *cells, value: *value };
+                let change = Change { cell: Some(*cell), cells: *cells, value: *value };
                 vec![self.write(state.clone().settle_if(seen_by_other), life, change)]
             }
             (Call::Append { cells, value, .. }, _) => {
-                let change = Change { cell: state.cells.len() as u32, cells: *cells, value: *value };
+                let change = Change { cell: None, cells: *cells, value: *value };
                 vec![self.write(state.clone().settle_if(seen_by_other), life, change)]
             }
             (Call::Truncate { cells, .. }, _) => {

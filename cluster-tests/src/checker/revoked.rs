@@ -1,9 +1,9 @@
 //! The bytes of one file whose lease may be revoked. This is the only exception to P1 that the checker allows.
 //!
 //! Between `Revoke` and `Restore`, the writes that the holder had buffered are withheld: the holder sees them, and the
-//! other clients do not. They are stored in their order, and only while nobody else has changed the file. Whatever is
-//! left at `Restore` becomes visible. Withheld writes may be discarded only if the holder has reported a loss, and none
-//! of its syncs may then succeed before one has failed, unless it has emptied the file.
+//! other clients do not. They are stored in their order, and only while nobody else has changed the file, unless they
+//! are all appends. Whatever is left at `Restore` becomes visible. Withheld writes may be discarded only if the holder
+//! has reported a loss, and none of its syncs may then succeed before one has failed, unless it has emptied the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ impl RevocableState {
     /// Returns the states that a holder can reach without a call: it stores some writes, and may discard the others.
     fn progress_of(&self, life: Life) -> Vec<Self> {
         let Withheld { base, changes, may_be_discarded } = &self.withheld[&life];
-        let most = if *base == self.file.cells { changes.len() } else { 0 };
+        let are_appends = changes.iter().all(|change| change.cell.is_none());
+        let most = if *base == self.file.cells || are_appends { changes.len() } else { 0 };
         let mut states = Vec::new();
         for count in 0..=most {
             let (stored, rest) = changes.split_at(count);
@@ -72,11 +73,10 @@ impl RevocableBytes {
                 return Some(state);
             }
             Call::Write { cell, cells, value, .. } => {
-                own.changes.push(Change { cell: *cell, cells: *cells, value: *value });
+                own.changes.push(Change { cell: Some(*cell), cells: *cells, value: *value });
             }
             Call::Append { cells, value, .. } => {
-                let cell = state.file.with_stored(&own.changes).cells.len() as u32;
-                own.changes.push(Change { cell, cells: *cells, value: *value });
+                own.changes.push(Change { cell: None, cells: *cells, value: *value });
             }
             Call::Read { .. } | Call::Cell { .. } | Call::Size { .. } => {
                 self.0.step(&state.file.with_stored(&own.changes), event).pop()?;

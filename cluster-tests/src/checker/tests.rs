@@ -311,6 +311,25 @@ fn withheld_writes_that_conflict_are_discarded_and_reported() {
 }
 
 #[test]
+fn withheld_appends_follow_those_of_other_clients_in_order_and_once() {
+    let history = |cells: &[u32]| {
+        [
+            at(1, 0, 1, append(1), Reply::Done),
+            at(1, 2, 3, append(2), Reply::Done),
+            at(1, 4, 5, Call::Revoke { inode: FILE, is_reported: false }, Reply::Done),
+            at(2, 6, 7, append(3), Reply::Done),
+            at(2, 8, 9, read(9), seen(&[3])),
+            at(1, 10, 11, Call::Restore { inode: FILE }, Reply::Done),
+            at(2, 12, 13, read(9), seen(cells)),
+        ]
+    };
+    could_happen(&history(&[3, 1, 2]));
+    for wrong in [&[3][..], &[1, 2], &[3, 2, 1], &[3, 1, 2, 1, 2]] {
+        could_not_happen(&history(wrong));
+    }
+}
+
+#[test]
 fn a_postponed_name_appears_by_its_deadline() {
     let mut created = at(1, 0, 1, create("a"), Reply::Node(FILE));
     created.postpone(10);

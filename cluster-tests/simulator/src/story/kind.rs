@@ -69,9 +69,11 @@ pub(crate) enum Story {
     Trash,
     /// The disks of metadata servers hang one after another, beginning with that of the leader.
     HangingMetadata,
+    /// Programs create markers, rewrite files and append to a log, while clients pause or crash.
+    Jobs,
 }
 
-/// The stories that a seed can select without `--story`. The product must survive all of them.
+/// The stories that a seed can select without `--story`, besides `Jobs`. The product must survive all of them.
 const DRAWN: &[Story] = &[
     Story::ReplacedDisks,
     Story::MissingDisk,
@@ -100,11 +102,12 @@ const DRAWN: &[Story] = &[
 ];
 
 impl Story {
-    /// Returns the story of a seed. Half of all seeds get `Plain`.
+    /// Returns the story of a seed. A fifth of all seeds get `Jobs`, and half of the others get `Plain`.
     pub(crate) fn of(seed: u64) -> Self {
         let mut dice = StdRng::seed_from_u64(seed ^ 0x7a1e);
         let drawn = DRAWN.choose(&mut dice).copied().unwrap_or(Self::Plain);
-        if dice.random_bool(0.5) { drawn } else { Self::Plain }
+        let story = if dice.random_bool(0.5) { drawn } else { Self::Plain };
+        if dice.random_bool(0.2) { Self::Jobs } else { story }
     }
 
     /// Returns the story's name for statistics and for `--story`.

@@ -13,6 +13,7 @@ mod folder_replicas;
 mod full_metadata_disks;
 mod handovers;
 mod hanging_metadata;
+mod jobs;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
@@ -54,6 +55,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::FewContents => few_contents::play(run),
         Story::StreamingWriters => streaming_writers::play(run),
         Story::ContestedFiles => contested_files::play(run),
+        Story::Jobs => jobs::play(run),
         Story::FileLocks => file_locks::play(run),
         Story::SwappedFiles => swapped_files::play(run),
         Story::RemovalsAtFailover => removals_at_failover::play(run),

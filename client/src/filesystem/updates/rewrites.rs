@@ -31,13 +31,11 @@ impl Updates {
         let AttributeChanges { mtime, clear_suid_sgid, .. } = changes;
         let mtime = mtime.filter(|time| *time == TimeChange::Now);
         let empties = AttributeChanges { size: Some(0), mtime, clear_suid_sgid, ..AttributeChanges::default() };
-        let is_rewritten = |file: &Arc<FileState>| {
-            let mut inner = file.lock();
-            inner.registration(OpenMode::Write).is_used() && inner.size() > 0
-        };
+        let has_writer = |file: &Arc<FileState>| file.lock().registration(OpenMode::Write).is_used();
         if changes == empties
             && !outcomes::has_applied()
-            && let Some(file) = self.shared.files.get(inode).filter(is_rewritten)
+            && let Some(file) = self.shared.files.get(inode).filter(has_writer)
+            && self.lookups.attributes(caller.request, inode).await?.size > 0
             && let Some(shown) = self.buffer_truncation(caller, &file, !clear_suid_sgid).await?
         {
             self.end_losses(caller, inode);

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
+use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
 use super::Writeback;
@@ -47,7 +48,11 @@ pub(crate) async fn run(writeback: Weak<Writeback>) {
                     writeback.flush_in_background(file, Scope::All);
                 } else if writeback.is_worth_commit(&file, stored) || (pressed && stored > 0) {
                     writeback.flush_in_background(file, Scope::Stored);
-                } else if pressed && writeback.reservation.is_pressed() && no_upload_under_way(&file) {
+                } else if pressed
+                    && writeback.reservation.is_pressed()
+                    && no_upload_under_way(&file)
+                    && !is_short_rewrite(&file)
+                {
                     writeback.flush_in_background(file, Scope::All);
                 }
             }
@@ -60,6 +65,12 @@ pub(crate) async fn run(writeback: Weak<Writeback>) {
 fn is_closed_and_inline(file: &FileState) -> bool {
     let inner = file.lock();
     !inner.is_open() && inner.fits_inline()
+}
+
+/// Returns whether a flush would free little space, and could store a rewrite that has only begun.
+fn is_short_rewrite(file: &FileState) -> bool {
+    let inner = file.lock();
+    inner.buffer.replaces() && inner.is_open() && inner.buffer.dirty().bytes() < tunables().block_bytes
 }
 
 fn no_upload_under_way(file: &FileState) -> bool {

@@ -94,12 +94,14 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     let addresses = listen_address::wait_for(config.listen, config.metrics);
     let Some(()) = stop.unless_received(addresses).await.transpose()? else { return Ok(()) };
     let (mut metrics, mut early_watchdog) = (None, None);
-    if DataDirectory::is_empty(&data, &disk_directories)? {
+    if DataDirectory::unformatted(&data, &disk_directories)?.is_some() {
         metrics = serve_metrics(&config).await?;
         if let Some(metrics) = &metrics {
-            metrics.health().not_ready("the data directory is empty, and the cluster has not agreed to format it");
+            metrics.health().not_ready("a directory is empty, and the cluster has not agreed to format it");
         }
-        let leader = MetadataLeader::new(Arc::new(QuicTransport::new(&identity)?), config.metadata.clone().into())?;
+        // Only the addresses are taken, so that nothing is written to the data directory.
+        let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
+        let leader = MetadataLeader::new(Arc::new(QuicTransport::new(&identity)?), servers.into())?;
         let usable = format_request::wait(&leader, config.listen()?, &data, &disk_directories);
         let Some(watchdog) = stop.unless_received(usable).await.transpose()? else { return Ok(()) };
         early_watchdog = watchdog;

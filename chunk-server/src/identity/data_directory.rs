@@ -43,6 +43,15 @@ pub enum DiskState {
     Failed(String),
 }
 
+/// An empty directory, which may be the mount point of a missing volume.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Unformatted {
+    /// The data directory or a disk directory.
+    pub path: PathBuf,
+    /// For a disk directory, the server's incarnation and all disks that the server knows.
+    pub known: Option<(Incarnation, Vec<DiskUuid>)>,
+}
+
 impl DataDirectory {
     /// Fails if a directory is on encrypted storage that is still locked. [`Self::open`] would wrongly treat such a
     /// directory as empty. If a previously formatted disk is not mounted, the check still succeeds. That disk may have
@@ -58,13 +67,22 @@ impl DataDirectory {
         })
     }
 
-    /// Returns whether [`Self::open`] would format the data directory, and changes nothing. Fails if the directory is
-    /// empty although a disk contains blocks.
-    pub fn is_empty(data: &Path, disks: &[PathBuf]) -> Result<bool, DirectoryError> {
-        if IdentityFile::read(&data.join(IDENTITY_FILE))?.is_some() {
-            return Ok(false);
+    /// Returns the first directory that [`Self::open`] would format, and changes nothing. Fails if the data directory
+    /// is empty although a disk contains blocks.
+    pub fn unformatted(data: &Path, disks: &[PathBuf]) -> Result<Option<Unformatted>, DirectoryError> {
+        let Some(identity) = IdentityFile::read(&data.join(IDENTITY_FILE))? else {
+            Self::check_no_blocks(data, disks)?;
+            return Ok(Some(Unformatted { path: data.to_path_buf(), known: None }));
+        };
+        let (mut known, mut empty) = (Vec::from_iter(identity.disks.iter().map(|line| line.uuid)), None);
+        for path in disks.iter().filter(|path| identity.disks.iter().all(|line| line.path != **path)) {
+            match identity_of(path)? {
+                Some(found) => known.push(found.uuid),
+                None if empty.is_none() && !holds_segments(path)? => empty = Some(path.clone()),
+                None => {}
+            }
         }
-        Self::check_no_blocks(data, disks).map(|()| true)
+        Ok(empty.map(|path| Unformatted { path, known: Some((identity.incarnation, known)) }))
     }
 
     /// Opens the data directory `data` and the disk directories `disks` for the server `name` of `cluster`. Formats the
@@ -154,7 +172,8 @@ impl DataDirectory {
 
     /// Finds or formats the disk in a configured directory. `is_new` means that the data directory is being formatted.
     /// In that case, a disk directory without blocks is formatted again, because it may be left over from an
-    /// interrupted format.
+    /// interrupted format. Otherwise, a disk of this server that the identity file lacks is added to it as it is: the
+    /// data directory has gone back to an earlier state, or a crash has interrupted the addition of the disk.
     fn disk(
         identity: &mut IdentityFile,
         path: &Path,
@@ -165,7 +184,8 @@ impl DataDirectory {
         if let Some(found) = found {
             let line = identity.disks.iter().find(|line| line.uuid == found.uuid);
             let is_own = found.incarnation == identity.incarnation;
-            if line.is_some() != is_own && holds_segments(path)? {
+            let is_unlisted = line.is_none() && identity.disks.iter().all(|line| line.path != path);
+            if line.is_some() != is_own && !is_unlisted && holds_segments(path)? {
                 let reason =
                     format!("it does not match {IDENTITY_FILE} in the data directory, so one of them is damaged");
                 return Err(DirectoryError::Broken { path: path.join("disk.toml"), reason });
@@ -204,12 +224,16 @@ impl DataDirectory {
             return Err(DirectoryError::Broken { path: path.join("disk.toml"), reason: "it is missing".to_owned() });
         }
         *changed = true;
-        let uuid = DiskUuid::random();
-        let directory = DiskDirectory::format(
-            path,
-            &DiskIdentity { uuid, cluster: identity.cluster, incarnation: identity.incarnation },
-        )?;
-        tracing::info!(path = %path.display(), %uuid, "formatted a disk directory");
+        let uuid = found.map_or_else(DiskUuid::random, |found| found.uuid);
+        let directory = if found.is_some() {
+            tracing::info!(path = %path.display(), %uuid, "found a disk that the data directory did not list");
+            DiskDirectory::open(path)?
+        } else {
+            let new = DiskIdentity { uuid, cluster: identity.cluster, incarnation: identity.incarnation };
+            let directory = DiskDirectory::format(path, &new)?;
+            tracing::info!(path = %path.display(), %uuid, "formatted a disk directory");
+            directory
+        };
         let stat = rustix::fs::statvfs(path).map_err(|error| DirectoryError::Io {
             action: "measure",
             path: path.to_path_buf(),
@@ -270,11 +294,29 @@ mod tests {
         let first = place.open(&["a", "b"]).unwrap();
         let (incarnation, disks) = (first.incarnation(), uuids(&first));
         drop(first);
+        let file = place.data().join(IDENTITY_FILE);
+        let without_c = std::fs::read(&file).unwrap();
+        let unformatted = |names: &[&str]| {
+            let disks = Vec::from_iter(names.iter().map(|name| place.disk(name)));
+            DataDirectory::unformatted(&place.data(), &disks).unwrap()
+        };
+        let asks = |name: &str, known: &[DiskUuid]| {
+            Some(Unformatted { path: place.disk(name), known: Some((incarnation, known.to_vec())) })
+        };
+        assert_eq!(unformatted(&["a", "b"]), None);
+        assert_eq!(unformatted(&["a", "c"]), asks("c", &disks));
         let second = place.open(&["b", "a", "c"]).unwrap();
         assert_eq!(second.incarnation(), incarnation);
         assert_eq!(uuids(&second)[..2], [disks[1], disks[0]], "a disk is known by its UUID, not by its place");
         let with_c = uuids(&second);
         drop(second);
+        assert_eq!(uuids(&place.open(&["b", "a", "c"]).unwrap()), with_c);
+
+        // The data directory goes back to before the disk was added.
+        std::fs::write(place.disk("c").join("segments/0000000000000001.segment"), b"x").unwrap();
+        std::fs::write(&file, without_c).unwrap();
+        assert_eq!(unformatted(&["a", "b", "c"]), None);
+        assert_eq!(unformatted(&["d", "c"]), asks("d", &[disks[0], disks[1], with_c[2]]));
         assert_eq!(uuids(&place.open(&["b", "a", "c"]).unwrap()), with_c);
     }
 

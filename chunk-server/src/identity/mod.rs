@@ -12,7 +12,7 @@ pub mod disk_directory;
 mod identity_file;
 mod lock;
 
-pub use data_directory::{DataDirectory, DiskState, KnownDisk};
+pub use data_directory::{DataDirectory, DiskState, KnownDisk, Unformatted};
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Asks the leader before an empty data directory is formatted. The directory may be the mount point of a missing
-//! volume, and only the cluster knows whether this server has had data.
+//! Asks the leader before an empty data or disk directory is formatted. The directory may be the mount point of a
+//! missing volume, and only the cluster knows which data and disks this server has had.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use cairn_runtime::service_notify;
 use tokio::task::JoinHandle;
 
 use super::leader::MetadataLeader;
-use crate::identity::{DataDirectory, DirectoryError};
+use crate::identity::{DataDirectory, DirectoryError, Unformatted};
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The time that a service manager allows for the rest of the start.
 const START_EXTENSION: Duration = Duration::from_secs(300);
 
-/// Waits until the leader allows the server at `address` to format `data`, or until that directory is no longer empty.
+/// Waits until the leader allows the server at `address` to format its empty directories, or until none is left.
 /// Writes nothing.
 ///
 /// A server that has to wait reports to the service manager that it has started, because the administrator may start
@@ -33,11 +33,12 @@ pub(crate) async fn wait(
     disks: &[PathBuf],
 ) -> Result<Option<JoinHandle<()>>, DirectoryError> {
     let (mut has_waited, mut watchdog) = (false, None);
-    while DataDirectory::is_empty(data, disks)? {
-        let reason = match leader.call(typed!(ChunkControlRequest::MayFormat { address }), REQUEST_TIMEOUT).await {
+    while let Some(Unformatted { path, known }) = DataDirectory::unformatted(data, disks)? {
+        let request = typed!(ChunkControlRequest::MayFormat { address, known });
+        let reason = match leader.call(request, REQUEST_TIMEOUT).await {
             Ok(()) => break,
-            Err(error @ LeaderError::Refused(_)) => format!("{} is not formatted, and {error}", data.display()),
-            Err(error) => format!("{} is formatted only if the cluster agrees, but {error}", data.display()),
+            Err(error @ LeaderError::Refused(_)) => format!("{} is not formatted, and {error}", path.display()),
+            Err(error) => format!("{} is formatted only if the cluster agrees, but {error}", path.display()),
         };
         tracing::warn!("waiting to start: {reason}");
         service_notify::starting(&format!("Waiting: {reason}"), START_EXTENSION);
@@ -48,7 +49,7 @@ pub(crate) async fn wait(
         tokio::time::sleep(RETRY_DELAY).await;
     }
     if has_waited {
-        service_notify::starting("The data directory is usable", START_EXTENSION);
+        service_notify::starting("The directories are usable", START_EXTENSION);
     }
     Ok(watchdog)
 }

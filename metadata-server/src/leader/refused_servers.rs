@@ -52,6 +52,13 @@ impl RefusedServers {
         insert(self.0.lock().entry(new.name.clone()).or_default(), Refusal { at: now, server, confirmable });
     }
 
+    /// Records a refusal that no confirmation can lift.
+    pub(crate) fn record_final(&self, server: RefusedServer, now: Duration) {
+        let mut all = self.0.lock();
+        let own = all.entry(server.name.clone()).or_default();
+        insert(own, Refusal { at: now, server, confirmable: Confirmable::Nothing });
+    }
+
     /// Returns whether an administrator has allowed a server to format its directories, and otherwise records the
     /// refusal. The wipe of a server whose name is `in_use` cannot be confirmed.
     pub(crate) fn may_format(&self, server: RefusedServer, in_use: bool, now: Duration) -> bool {

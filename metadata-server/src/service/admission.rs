@@ -9,14 +9,15 @@
 //! An administrator can confirm the move instead. The wait then ends, and the disks keep their partitions.
 //!
 //! Nor can anybody tell a wiped data directory from the mount point of a missing volume. A server therefore asks before
-//! it formats one, and needs an administrator's confirmation if its name is known.
+//! it formats one, and needs an administrator's confirmation if its name is known. It also asks before it formats a
+//! new disk, because a data directory that has gone back to an earlier state may not list all its disks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_net::transport::{TransportError, ask};
-use cairn_proto::ids::Incarnation;
+use cairn_proto::ids::{DiskUuid, Incarnation};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::chunk_control::Registration;
@@ -133,6 +134,29 @@ pub(super) async fn check_format(
     };
     let refusal = RefusedServer { name: name.to_owned(), address, moved_from: None, reason: reason.clone() };
     if leader.refused.may_format(refusal, running.is_some(), now) { Ok(()) } else { Err(forbidden(reason)) }
+}
+
+/// Fails if a server that wants to format a new disk does not know every disk of its last registration, and lists the
+/// refusal for `cairnctl status`.
+pub(super) async fn check_new_disk(
+    context: &Context,
+    leader: &Leader,
+    name: &str,
+    address: SocketAddr,
+    (incarnation, known): (Incarnation, Vec<DiskUuid>),
+) -> Result<(), ServiceError> {
+    leader.second_group.check()?;
+    let record = cluster::chunk_server(&*context.fresh_view().await?, incarnation).map_err(broken)?;
+    let recorded = record.map(|record| record.disks).unwrap_or_default();
+    let Some((disk, _, _)) = recorded.into_iter().find(|(_, uuid, _)| !known.contains(uuid)) else { return Ok(()) };
+    let reason = format!(
+        "{name} has had disk {disk}, but its data directory has gone back to before that disk was added, so an empty \
+         directory in `disks` may be its mount point. Mount the disk. If it is lost for good, start the server once \
+         without the empty directories in `disks`"
+    );
+    let refusal = RefusedServer { name: name.to_owned(), address, moved_from: None, reason: reason.clone() };
+    leader.refused.record_final(refusal, context.clock.monotonic());
+    Err(forbidden(reason))
 }
 
 /// Allows the server that waits under this name to format its empty data directory.

@@ -28,8 +28,13 @@ pub(super) async fn handle(
     peer: &PeerIdentity,
     incoming: &Incoming,
 ) -> Result<Answer, ServiceError> {
-    let leader = current.get()?;
-    let reply = match incoming.message::<ChunkControlRequest>()? {
+    let message = incoming.message::<ChunkControlRequest>()?;
+    let leader = match message {
+        // A suspension waits for this server's access list, which the server sends only once it has started.
+        ChunkControlRequest::MayFormat { known: Some(_), .. } => current.get_even_if_suspended()?,
+        _ => current.get()?,
+    };
+    let reply = match message {
         ChunkControlRequest::Table { known } => return tables::for_chunk_server(context, &leader, known).await,
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
@@ -46,8 +51,11 @@ pub(super) async fn handle(
         ChunkControlRequest::OpenDisks { node, address, disks } => {
             open_disks(context, &leader, peer, (node, address), disks).await.map(ChunkControlReply::DisksOpened)
         }
-        ChunkControlRequest::MayFormat { address } => {
-            admission::check_format(context, &leader, &peer.name, address).await?;
+        ChunkControlRequest::MayFormat { address, known } => {
+            match known {
+                None => admission::check_format(context, &leader, &peer.name, address).await?,
+                Some(known) => admission::check_new_disk(context, &leader, &peer.name, address, known).await?,
+            }
             Ok(ChunkControlReply::Formattable)
         }
     };

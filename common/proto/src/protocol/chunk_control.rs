@@ -51,11 +51,14 @@ pub enum ChunkControlRequest {
         /// The disks, each with the seal that the server found on it.
         disks: Vec<(DiskId, Option<Seal>)>,
     },
-    /// Asks whether the sender may format its empty data directory. Response: `Formattable`, or `Forbidden` with the
-    /// remedy.
+    /// Asks whether the sender may format its empty data directory, or an empty disk directory. Response:
+    /// `Formattable`, or `Forbidden` with the remedy.
     MayFormat {
         /// The address that the server will listen on.
         address: SocketAddr,
+        /// The incarnation of the data directory and all disks that the sender knows. None means that the data
+        /// directory is empty.
+        known: Option<(Incarnation, Vec<DiskUuid>)>,
     },
 }
 
@@ -203,6 +206,6 @@ pub enum ChunkControlReply {
     MetadataFloors(Vec<SharedFloor>),
     /// The seal for the announced disks.
     DisksOpened(Seal),
-    /// The sender may format its data directory.
+    /// The sender may format the directory.
     Formattable,
 }

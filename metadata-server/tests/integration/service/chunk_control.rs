@@ -636,6 +636,25 @@ async fn a_move_can_be_confirmed_only_while_the_old_address_is_silent() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_may_format_a_new_disk_only_if_it_knows_its_registered_disks() {
+    let mut cluster = Cluster::start(1, quick()).await;
+    let (client, was, _, _) = ChunkServer::start(&cluster, "c1").await.stop().await;
+    let (registered, other) = (was.disks[0].clone(), RegisteredDisk { uuid: DiskUuid(1), capacity_bytes: CAPACITY });
+    let request = |disks: &[DiskUuid]| ChunkControlRequest::MayFormat {
+        address: was.address,
+        known: Some((was.incarnation, disks.to_vec())),
+    };
+    assert_eq!(client.control(request(&[other.uuid, registered.uuid])).await.unwrap(), ChunkControlReply::Formattable);
+    let refusal = client.control(request(&[other.uuid])).await.unwrap_err().to_string();
+    assert!(refusal.contains("Mount the disk"), "{refusal}");
+    // The disk is lost for good, and the server starts without it.
+    let without = Registration { disks: vec![other.clone()], ..was.clone() };
+    client.control(ChunkControlRequest::Register(without)).await.unwrap();
+    assert_eq!(client.control(request(&[other.uuid])).await.unwrap(), ChunkControlReply::Formattable);
+    cluster.stop().await;
+}
+
 /// Returns whether the leader knows all replicas, for `status` and for `may-stop` of a server.
 async fn is_known(admin: &Client, without: ChunkNodeId) -> [bool; 2] {
     let count = admin.report(typed!(AdminRequest::Redundancy)).await;

@@ -93,9 +93,9 @@ impl Gate {
                 handle.note_locker(user);
                 return handle.check_own_losses();
             }
-            Need::Names(_) => losses.barriers.stops_names(user),
+            Need::Names(_) | Need::Change(_) => losses.barriers.stops_names(user),
             Need::Data(inode, None) => losses.concerns(inode, user),
-            Need::Change(_) | Need::Emptying(_, None) => false,
+            Need::Emptying(_, None) => false,
             Need::Data(_, Some(number)) | Need::Emptying(_, Some(number)) => {
                 let handle = self.handles.handle(number)?;
                 if matches!(need, Need::Data(..)) { self.check_intact(&handle) } else { handle.check_own_losses() }?;

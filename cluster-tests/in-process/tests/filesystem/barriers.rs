@@ -143,6 +143,7 @@ async fn no_name_follows_lost_data_until_its_user_has_learned_of_the_loss() {
 
         let core = scene.client.core();
         assert!(!admits(&core, AFFECTED, Need::Names(InodeId::ROOT)).await, "{ending}");
+        assert!(!admits(&core, AFFECTED, Need::Change(top)).await, "{ending}");
         assert!(admits(&core, BYSTANDER, Need::Names(top)).await, "{ending}");
         assert!(admits(&core, AFFECTED, Need::Data(log, Some(logging))).await, "{ending}");
         assert_eq!(listed(&core, AFFECTED).await[0], (StopKind::Mount, "/".to_owned()));

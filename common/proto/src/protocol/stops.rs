@@ -53,7 +53,7 @@ impl StopKind {
             Self::Directory => {
                 "a new name in the directory was lost and may have been a lock, so all changes on the mount fail"
             }
-            Self::Mount => "data or names were lost, so creates, links, renames and removals fail on the whole mount",
+            Self::Mount => "data or names were lost, so changes of names and attributes fail on the whole mount",
         }
     }
 

@@ -16,11 +16,11 @@ use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_proto::protocol::access::KnownGrant;
 use cairn_proto::protocol::errors::MIGRATING;
 use cairn_runtime::backoff::Backoff;
-use cairn_runtime::boxed;
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::telemetry::metric_names::{
     MOUNT_CACHE_HITS, MOUNT_CACHE_MISSES, MOUNT_DIRTY_BYTES, MOUNT_LEASES, MOUNT_OPEN_FILES, MOUNT_WRITE_GRANT_BYTES,
 };
+use cairn_runtime::{boxed, service_notify};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -207,6 +207,7 @@ impl Connector {
                 }
                 Err(error) if error.is_migration() && self.settings.is_hard => {
                     tracing::warn!("no session yet, because {MIGRATING}; waiting");
+                    service_notify::starting(&format!("Waiting: {MIGRATING}"), 2 * self.settings.call_timeout);
                 }
                 result => return result,
             }

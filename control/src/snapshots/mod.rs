@@ -32,9 +32,9 @@ use crate::paths::{ClusterPath, Reading};
 pub(crate) enum SnapshotCommand {
     /// Create a read-only snapshot of a directory and everything below it.
     ///
-    /// Clients first store the changes that they have buffered. If a client does not respond, the command waits about
-    /// 10 seconds, and the snapshot lacks that client's buffered changes. The snapshot appears as
-    /// `DIR/.snapshots/NAME`. If a real entry named `.snapshots` would hide the first snapshot, the command asks.
+    /// Clients first store the changes that they have buffered. If a client does not respond, the command waits until
+    /// its leases expire, by default after 45 seconds, and the snapshot lacks that client's buffered changes. The snapshot
+    /// appears as `DIR/.snapshots/NAME`. If a real entry named `.snapshots` would hide the first snapshot, the command asks.
     #[command(after_help = examples(&[
         ("Create a snapshot that is named after the current time", "cairnctl snapshot create /home"),
         ("Create a snapshot with a name", "cairnctl snapshot create /home before-upgrade"),

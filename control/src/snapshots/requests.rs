@@ -14,7 +14,7 @@ use crate::admin::{AdminClient, POLL_INTERVAL, Request};
 use crate::error::ControlError;
 
 /// How long a request is repeated after its first failure. A snapshot must be able to wait for a silent client's leases.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const LIST: &str = "list snapshots";
 
 /// The leader to which a command sends its requests.

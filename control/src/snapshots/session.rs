@@ -30,7 +30,11 @@ impl Session {
     #[boxed(?Send)]
     pub(super) async fn open(config: &NodeConfig) -> Result<Self, ControlError> {
         let label = format!("cairnctl-{}", Uuid::new_v4().simple());
-        let settings = MountSettings { relatime: Relatime::NEVER, ..MountSettings::default() };
+        let settings = MountSettings {
+            relatime: Relatime::NEVER,
+            call_timeout: super::requests::RETRY_TIMEOUT,
+            ..MountSettings::default()
+        };
         let connector = Connector::new(config, Path::new("/"), Path::new(&label), settings)?;
         Ok(Self(Client::connect(&connector).await?))
     }

@@ -14,7 +14,7 @@ use clap::Parser;
 #[command(name = "cairn-chunk", version = cairn_runtime::program_version::text())]
 #[command(after_help = examples(&[
     (
-        "Start a server; an empty data directory is initialized at the first start",
+        "Start a server; an empty data directory is initialized if the cluster agrees",
         "cairn-chunk --config /etc/cairn/chunk1.toml",
     ),
     (

@@ -1,5 +1,5 @@
-//! Read-only queries about claims. A claim replaces an exclusive lease that the leader has revoked, or the locks of a
-//! session that has expired. It decides whether the changes that the client has buffered may still be stored
+//! Read-only queries about claims. A claim replaces an exclusive lease or a lock that has expired. It decides
+//! whether the changes that the client has buffered may still be stored
 //! (`docs/design/acknowledged-changes.md`).
 
 use std::collections::BTreeSet;

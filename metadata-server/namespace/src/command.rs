@@ -334,7 +334,7 @@ pub enum Action {
         terms: TokenTerms,
     },
     /// Replaces exclusive leases of a session with claims. Inodes whose lease the session does not hold are ignored.
-    /// The client must no longer be using its exclusive leases. Outcome: `Done`.
+    /// Only the logs of earlier releases contain this action. Outcome: `Done`.
     RevokeLeases {
         /// The session.
         session: SessionId,

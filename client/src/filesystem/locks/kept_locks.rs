@@ -139,7 +139,7 @@ impl Locks {
                 ),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionEnded { .. })) => return Err(error),
                 // The cluster has refused a lock that this client had already granted, normally because another client
-                // has locked the file after a revocation. The application must not continue as if it held the lock. The
+                // has locked the file after an expiry. The application must not continue as if it held the lock. The
                 // recovery makes the calls on this file fail, and keeps everything else.
                 refusal => {
                     tracing::error!(%request, %inode, ?refusal, "the server refused a lock that the client had granted");

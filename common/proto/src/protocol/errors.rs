@@ -96,7 +96,7 @@ pub enum FsError {
     /// EDQUOT
     #[error("quota exceeded")]
     QuotaExceeded,
-    /// EIO: the change was buffered under a lease that the cluster has revoked, and another client has made a
+    /// EIO: the change was buffered under a lease that has expired, and another client has made a
     /// conflicting change since.
     #[error("another client has made a conflicting change")]
     Conflict,

@@ -11,7 +11,7 @@ use super::metric_names;
 /// The interval at which histogram samples are aggregated into buckets, which bounds their memory use.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The buckets for durations, from 0.1 ms (a cached response) to 30 s (the longest wait for a quorum).
+/// The buckets for durations, from 0.1 ms (a cached response) to 30 s (one attempt at a call).
 const SECONDS_BUCKETS: [f64; 17] =
     [1e-4, 2e-4, 5e-4, 1e-3, 2e-3, 5e-3, 1e-2, 2e-2, 5e-2, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0];
 /// The buckets for batch sizes, which are powers of two.

@@ -1,4 +1,4 @@
-//! The records that remain of revoked leases and expired sessions.
+//! The records that remain of expired leases and sessions.
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
@@ -23,7 +23,7 @@ const LOCK_KINDS: [LockKind; 4] = [LockKind::Posix, LockKind::Ofd, LockKind::Flo
 /// The kind, the range and the write flag of a lock.
 type ListedLock = (LockKind, LockRange, bool);
 
-/// The period in which a session has claims. It begins with the first revocation.
+/// The period in which a session has claims. It begins with the first expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lapse {
     /// The last command before the lapse.

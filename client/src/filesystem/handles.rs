@@ -303,7 +303,7 @@ impl Handles {
         if let Some(closed) = self.table.remove(handle) {
             self.shared.journal.remove(Key::handle(handle));
             if closed.writable {
-                self.delegations.closed(closed.file(), closed.user(), true);
+                self.delegations.closes().closed(closed.file(), closed.user(), true);
                 let history = std::mem::take(&mut closed.file().lock().history);
                 self.lone_writes.lock().closed(history);
             }

@@ -13,6 +13,7 @@ pub mod access_times;
 pub mod cache;
 mod caller;
 mod carried_flush;
+mod commits;
 mod delegation_policy;
 pub mod delegations;
 pub mod directories;
@@ -59,6 +60,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use self::access_times::AccessTimes;
 use self::cache::MetadataCache;
 use self::carried_flush::CarriedFlush;
+use self::commits::Commits;
 use self::delegation_policy::DelegationPolicy;
 use self::delegations::Delegations;
 use self::directories::Directories;
@@ -186,7 +188,8 @@ impl Filesystem {
         let directories = Directories::new(&shared, &cache, &router, &access_times, &lookups);
         let policy = DelegationPolicy::new(&shared, &cache, &delegations, &router, &directories);
         let registrations = Registrations::new(&shared, &cache, &delegations, &router, &lookups);
-        let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
+        let commits = Commits::new(&shared, &delegations, &router, &access_times);
+        let writeback = Writeback::new(&shared, &delegations, &commits, &blocks);
         let unstored = UnstoredChanges::new(&shared, &delegations, &writeback);
         let updates =
             Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &registrations, &writeback);
@@ -211,8 +214,7 @@ impl Filesystem {
         shared.backend.metadata().rest_with(Arc::<Resting>::downgrade(&resting));
         keep_running("the flusher", &writeback, writeback::background_flush::run);
         keep_running("sending the operation log", &delegations, delegations::send_batches);
-        let requested = delegations.requested_flushes();
-        cairn_runtime::task::spawn(writeback::closed_files::run(Arc::downgrade(&writeback), requested));
+        keep_running("flushing closed files", &writeback, writeback::closed_files::run);
         cairn_runtime::task::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
         keep_running("releasing idle files", &registrations, registrations::release_idle::run);
         let files = Arc::downgrade(&shared.files);

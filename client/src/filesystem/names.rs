@@ -133,7 +133,9 @@ impl Names {
     /// on any client has the file open. This condition ensures that the data can never be read. It is kept if
     /// another name follows its close, because that name may be stored without the removal.
     fn discard_if_unused(&self, inode: InodeId, was_stored: bool) {
-        let Some(file) = self.shared.files.get(inode).filter(|_| self.delegations.skip_removed(inode)) else { return };
+        let Some(file) = self.shared.files.get(inode).filter(|_| self.delegations.closes().skip_removed(inode)) else {
+            return;
+        };
         {
             let mut inner = file.lock();
             // An open that starts after this check cannot read the incomplete data, because it finds that the file is

@@ -30,8 +30,8 @@ use cairn_proto::protocol::locks::{LockKind, LockWait};
 use cairn_proto::protocol::losses::LossKind;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{
-    AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
-    QueryResult, RecallScope, RenameMode, SessionEvent, TimeChange, XattrMode,
+    AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Placement,
+    Query, QueryResult, RecallScope, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::plan::{Change, DiskCondition};
 use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
@@ -105,6 +105,7 @@ fn service_messages() -> Tracer {
         NodeKind,
         NewNode,
         OpenMode,
+        Placement,
         RenameMode,
         AllocateMode,
         XattrMode,
@@ -191,6 +192,7 @@ fn log_entries() -> Tracer {
         NodeKind,
         NewNode,
         OpenMode,
+        Placement,
         RenameMode,
         AllocateMode,
         XattrMode,

@@ -20,6 +20,7 @@ use cairn_proto::clock::Clock;
 use cairn_proto::ids::{ClusterId, InodeId, RequestId, SlotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::admin::{AdminRequest, MetadataMember, Upgrade};
+use cairn_proto::protocol::errors::MIGRATING;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, NewNode, Stamp};
 use cairn_proto::protocol::{Role, Service};
 use cairn_proto::typed;
@@ -222,7 +223,7 @@ async fn nobody_is_served_before_the_last_step() {
     sleep(SECOND / 4).await;
     assert_eq!(migrate::format(&*group.groups[index].view()).unwrap(), Some(migrate::FORMAT));
     assert!(group.groups[index].leadership().borrow().is_some());
-    assert!(group.open_session(&leader).await.unwrap_err().is_not_leader());
+    assert!(group.open_session(&leader).await.unwrap_err().to_string().contains(MIGRATING));
     assert!(group.report(index).await.migration.unwrap().starts_with("step 3 of"));
     assert!(services[index].readiness().await.is_err());
 

@@ -2,26 +2,30 @@
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
-use cairn_runtime::boxed;
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
 
-use super::Delegations;
+use super::new_files::NewFiles;
+use super::operation_log::OperationLog;
 use super::order::{NextName, Obstacle};
 use crate::cluster::ClientError;
+use crate::filesystem::shared::Shared;
 use crate::open_files::FileState;
 
-impl Delegations {
-    /// Returns the closed files that must be flushed because operations wait for them.
-    pub(crate) fn requested_flushes(&self) -> UnboundedReceiver<InodeId> {
-        let (requests, requested) = unbounded_channel();
-        *self.flush_requests.lock() = Some(requests);
-        requested
+/// The closes of the files that are not stored yet.
+pub(crate) struct Closes<'d> {
+    pub(super) shared: &'d Shared,
+    pub(super) log: &'d OperationLog,
+}
+
+impl Closes<'_> {
+    /// Returns a receiver that changes when operations begin to wait for closed files.
+    pub(crate) fn requests(&self) -> watch::Receiver<()> {
+        self.log.flush_requests.subscribe()
     }
 
-    pub(super) fn request_flushes(&self, files: Vec<InodeId>) {
-        if let Some(requests) = &*self.flush_requests.lock() {
-            files.into_iter().for_each(|file| _ = requests.send(file));
-        }
+    /// Returns those files, which the caller must flush.
+    pub(crate) fn take_requested(&self) -> Vec<InodeId> {
+        std::mem::take(&mut self.log.lock().requested)
     }
 
     /// Records that an application has closed a descriptor through which it could write. `is_last` means that the
@@ -89,16 +93,14 @@ impl Delegations {
     ///
     /// # Errors
     /// Fails with `NoSpace` if a file of the name's user lacks space.
-    #[boxed]
     pub(crate) async fn store_closed_files(&self, name: NextName) -> Result<(), ClientError> {
         let mut progress = self.log.progress.subscribe();
         let up_to = self.log.lock().order.newest();
         if self.log.lock().order.close_before(up_to, name).is_none() {
             return Ok(());
         }
-        self.new_files().finish();
-        let files = self.log.lock().order.request_flushes(up_to + 1);
-        self.request_flushes(files);
+        NewFiles { shared: self.shared, log: self.log }.finish();
+        self.log.request_flushes(|order| order.request_flushes(up_to + 1));
         loop {
             {
                 let mut log = self.log.lock();

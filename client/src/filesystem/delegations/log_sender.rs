@@ -4,7 +4,7 @@
 //! fsync of a directory wait for all logged operations, except for those that wait for another, stuck file.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::InodeId;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::Delegations;
 use super::operation_log::{Ended, LogState, Sending};
-use super::order::{Goal, NextName, Waiting};
+use super::order::{Goal, NextName, Order, Waiting};
 use super::replay::{BatchOutcome, is_only_copy, send_batch, subjects};
 use crate::blocks::upload::Refusal;
 use crate::calls::context::user;
@@ -46,16 +46,25 @@ pub(crate) fn cancel_signal() {
     let _ = LOGGED.try_with(|logged| logged.lock().take());
 }
 
-/// Sends the batches that tasks wait for, until the file system is dropped.
+/// Sends the batches that tasks wait for, until the session ends or the file system is dropped.
 pub(crate) async fn send_batches(delegations: Weak<Delegations>) {
-    let Some(mut work) = delegations.upgrade().map(|delegations| delegations.log.work.subscribe()) else { return };
+    let subscribe = |it: Arc<Delegations>| (it.log.work.subscribe(), it.shared.backend.metadata().session_ended());
+    let Some((mut work, mut ended)) = delegations.upgrade().map(subscribe) else { return };
     loop {
         work.mark_unchanged();
         let Some(strong) = delegations.upgrade() else { return };
+        if *ended.borrow_and_update() {
+            return strong.log.stop().await;
+        }
         let has_sent = strong.send_next().await;
         drop(strong);
-        if !has_sent && work.changed().await.is_err() {
-            return;
+        if !has_sent {
+            let changed = tokio::select! {
+                biased;
+                changed = work.changed() => changed,
+                changed = ended.changed() => changed,
+            };
+            let Ok(()) = changed else { return };
         }
     }
 }
@@ -215,8 +224,7 @@ impl Delegations {
             return false;
         }
         self.new_files().finish();
-        let files = self.log.lock().order.request_needed_flushes();
-        self.request_flushes(files);
+        self.log.request_flushes(Order::request_needed_flushes);
         let Some((sending, operations)) = self.log.next_batch() else { return false };
         match send_batch(&*self.shared.backend, &self.log.replay_progress, operations, sending.up_to).await {
             Ok(outcome) if self.loses_names(&sending, &outcome) => {

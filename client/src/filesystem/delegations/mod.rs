@@ -22,9 +22,8 @@ use cairn_proto::tunables::tunables;
 pub(super) use log_sender::{cancel_signal, gathering, send_batches, signal_when_logged};
 pub use operation_log::LogPosition;
 pub(super) use order::{NextName, Obstacle, is_removal};
-use parking_lot::Mutex;
-use tokio::sync::mpsc::UnboundedSender;
 
+use self::closes::Closes;
 use self::new_files::NewFiles;
 use self::operation_log::OperationLog;
 use super::cache::MetadataCache;
@@ -34,6 +33,9 @@ use crate::lease::{DelegatedInodes, InFlightRequest};
 use crate::lease_manager::LeaseRelease;
 use crate::open_files::{FileLock, Locked};
 
+/// The time after which the client releases delegations that it does not use.
+const UNUSED_FOR: Duration = Duration::from_secs(1);
+
 component! {
     /// The delegations that this client holds, and the locally performed operations that the cluster has not stored
     /// yet.
@@ -42,8 +44,6 @@ component! {
         cache: Arc<MetadataCache>,
     } with {
         log: OperationLog = OperationLog::new(shared.journal.clone()),
-        /// Receives the closed files that operations are waiting for.
-        flush_requests: Mutex<Option<UnboundedSender<InodeId>>> = Mutex::default(),
     }
 }
 
@@ -262,12 +262,13 @@ impl Delegations {
     }
 
     /// Starts to release the oldest delegations if the client holds too many, and all of them if it has stored its
-    /// operations and has had no use for them for the flush interval. If the client fell silent, other clients would have
+    /// operations and has had no use for them for a while. If the client fell silent, other clients would have
     /// to wait for them.
     pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| {
             let mut log = self.log.lock();
-            let is_unused = log.held.unused_for(self.shared.leases.time().now) >= self.shared.settings.flush_interval;
+            let is_unused = log.held.unused_for(self.shared.leases.time().now)
+                >= UNUSED_FOR.max(self.shared.settings.flush_interval);
             if is_unused && log.unsent() == 0 { log.held.release_all() } else { log.held.release_surplus() }
         })
     }
@@ -275,6 +276,11 @@ impl Delegations {
     /// Returns the files that can still be stored together with their creates.
     pub(super) fn new_files(&self) -> NewFiles<'_> {
         NewFiles { shared: &self.shared, log: &self.log }
+    }
+
+    /// Returns the closed files that later names must follow.
+    pub(super) fn closes(&self) -> Closes<'_> {
+        Closes { shared: &self.shared, log: &self.log }
     }
 
     /// See [`OperationLog::hurry`].

@@ -48,6 +48,8 @@ pub(super) struct OperationLog {
     pub(super) progress: watch::Sender<()>,
     /// Changes when there may be a batch to send.
     pub(super) work: watch::Sender<()>,
+    /// Changes when closed files must be flushed.
+    pub(super) flush_requests: watch::Sender<()>,
     /// The number of tasks that wait in [`Self::hurry`].
     hurrying: watch::Sender<usize>,
     /// What a successor needs to know about the batch that is in flight.
@@ -68,6 +70,8 @@ pub(super) struct LogState {
     is_wanted: bool,
     /// Operations enter and leave it only through this module.
     pub(super) order: Order,
+    /// The closed files that operations wait for, and whose flush has not begun.
+    pub(super) requested: Vec<InodeId>,
     /// The number of unstored operations, including the contents of new files.
     length: usize,
     /// The bytes that those operations may add to a quota.
@@ -113,6 +117,7 @@ impl OperationLog {
             state: Mutex::new(LogState { journal, ..LogState::default() }),
             progress: watch::Sender::new(()),
             work: watch::Sender::new(()),
+            flush_requests: watch::Sender::new(()),
             hurrying: watch::Sender::new(0),
         }
     }
@@ -154,6 +159,16 @@ impl OperationLog {
         self.progress.send_replace(());
         if state.order.is_needed() {
             self.work.send_replace(());
+        }
+    }
+
+    /// Has the closed files flushed that `choose` returns.
+    pub(super) fn request_flushes(&self, choose: impl FnOnce(&mut Order) -> Vec<InodeId>) {
+        let mut state = self.state.lock();
+        let files = choose(&mut state.order);
+        if !files.is_empty() {
+            state.requested.extend(files);
+            self.flush_requests.send_replace(());
         }
     }
 

@@ -391,10 +391,16 @@ impl Order {
     /// Returns the numbers of the operations in the next batch. There is none unless it is full or ends the wait of a
     /// task, because each batch costs a Raft entry.
     pub(super) fn next_batch(&self) -> Option<Vec<u64>> {
-        let (mut batch, mut size) = (Vec::new(), BatchSize::default());
+        let (mut batch, mut size, mut released) = (Vec::new(), BatchSize::default(), 0);
         let held = self.walk(|number, waiting, is_stuck| {
             let fits = is_stuck || size.add(waiting.operations()) || batch.is_empty();
             batch.extend((fits && !is_stuck).then_some(number));
+            match waiting.operation.mutation {
+                Mutation::Release { .. } if fits => released = batch.len(),
+                // New files are cheaper if their release shares their batch.
+                _ if !fits && !waiting.contents.is_empty() && released > batch.len() / 2 => batch.truncate(released),
+                _ => {}
+            }
             fits
         });
         let end = held.map_or(Bound::Unbounded, Bound::Excluded);

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::cluster::{Charge, ClientError};
 use crate::filesystem::Filesystem;
+use crate::filesystem::commits::Uploaded;
 use crate::filesystem::delegations::replay::{self, Replayed, Step};
-use crate::filesystem::writeback::Uploaded;
 use crate::handover::{Buffered, BufferedFile, BufferedOperation, LostName, Remains};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::FileState;

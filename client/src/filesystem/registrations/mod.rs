@@ -256,7 +256,7 @@ impl Registrations {
     pub(super) async fn send_release(&self, request: RequestId, leases: LeaseRelease<'_>, sending: Vec<Releasing>) {
         debug_assert!(leases.inodes().iter().eq(sending.iter().map(|sending| &sending.file.inode)));
         // The wait for a stuck file must not delay the releases of other files.
-        if leases.inodes().iter().any(|inode| self.delegations.follows_close(*inode)) {
+        if leases.inodes().iter().any(|inode| self.delegations.closes().follows_close(*inode)) {
             drop(self.delegations.store_log_before(leases.inodes(), None).await);
         }
         self.releases.send(leases.inodes(), |inodes| self.give_up(request, inodes)).await;

@@ -87,7 +87,7 @@ async fn release_batch(registrations: &Registrations, idle: Vec<(Arc<FileState>,
         }
         let due = all || crowded || idle_for >= delay;
         // The release would make all its files wait for a stuck one.
-        let must_wait = (!all && registrations.delegations.follows_close(file.inode))
+        let must_wait = (!all && registrations.delegations.closes().follows_close(file.inode))
             || (mode == OpenMode::Write && (is_needed || registrations.shared.locks.keeps_any(file.inode)));
         match file.try_lock_registrations() {
             Some(guard) if due && !must_wait && batch.len() < tunables().release_batch => batch.push((guard, mode)),

@@ -244,7 +244,7 @@ impl Router {
         if let Some(name) = name {
             let is_stopped = || self.shared.files.losses.barriers.stops_names(name.user);
             let was_stopped = is_stopped();
-            self.delegations.store_closed_files(name).await?;
+            self.delegations.closes().store_closed_files(name).await?;
             // The call has passed the gate before one of those files was lost.
             if is_stopped() && !was_stopped {
                 return Err(FsError::Io.into());

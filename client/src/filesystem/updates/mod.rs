@@ -12,7 +12,7 @@ use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, TimeChange, XattrMode,
+    AllocateMode, AttributeChanges, Attributes, Mutation, MutationResult, OpenMode, TimeChange, XattrMode,
 };
 use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::typed;
@@ -28,6 +28,7 @@ use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
+use crate::calls::outcomes;
 use crate::cluster::ClientError;
 use crate::open_files::extent_map::ExtentChange;
 use crate::open_files::{FileState, Ordered, PendingChanges, at_end};
@@ -101,6 +102,30 @@ impl Updates {
             }
             result => result,
         }
+    }
+
+    /// Works like [`Self::set_attributes`] for a change that names no descriptor, as that of `open` with O_TRUNC.
+    #[boxed]
+    pub async fn set_by_name(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        changes: AttributeChanges,
+    ) -> Result<Attributes, ClientError> {
+        let AttributeChanges { mtime, clear_suid_sgid, .. } = changes;
+        let mtime = mtime.filter(|time| *time == TimeChange::Now);
+        let empties = AttributeChanges { size: Some(0), mtime, clear_suid_sgid, ..AttributeChanges::default() };
+        let has_writer = |file: &Arc<FileState>| file.lock().registration(OpenMode::Write).is_used();
+        if changes == empties
+            && !outcomes::has_applied()
+            && let Some(file) = self.shared.files.get(inode).filter(has_writer)
+            && self.lookups.attributes(caller.request, inode).await?.size > 0
+            && let Some(shown) = rewrites::buffer_truncation(self, caller, &file, !clear_suid_sgid).await?
+        {
+            self.end_losses(caller, inode);
+            return Ok(shown);
+        }
+        self.set_attributes(caller, inode, changes).await
     }
 
     /// Nothing can build on the lost changes of a file that an application has emptied.

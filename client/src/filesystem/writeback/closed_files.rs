@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, Weak};
 
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 use cairn_runtime::boxed;
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{STUCK_AFTER, Writeback};
 use crate::cluster::ClientError;
@@ -13,53 +12,54 @@ use crate::filesystem::delegations::{Obstacle, gathering};
 use crate::open_files::{BufferedChanges, FileState};
 
 /// Flushes the requested files until the file system is dropped.
-pub(crate) async fn run(writeback: Weak<Writeback>, mut requested: UnboundedReceiver<InodeId>) {
-    while let Some(inode) = requested.recv().await {
+pub(crate) async fn run(writeback: Weak<Writeback>) {
+    let Some(mut requests) = writeback.upgrade().map(|strong| strong.delegations.closes().requests()) else { return };
+    requests.mark_changed();
+    while requests.changed().await.is_ok() {
         let Some(writeback) = writeback.upgrade() else { return };
-        match writeback.shared.files.get(inode) {
-            Some(file) => drop(cairn_runtime::task::spawn(async move { writeback.store_closed(&file).await })),
-            None => writeback.delegations.end_closes(inode),
+        for inode in writeback.delegations.closes().take_requested() {
+            match writeback.shared.files.get(inode) {
+                Some(file) => drop(cairn_runtime::task::spawn(store(writeback.clone(), file))),
+                None => writeback.delegations.closes().end_closes(inode),
+            }
         }
     }
 }
 
-impl Writeback {
-    /// Makes one attempt, like the flush for a recall. The background flush repeats it after a failure.
-    #[boxed]
-    async fn store_closed(&self, file: &Arc<FileState>) {
-        let flush = async {
-            let file = &self.delegations.hurry(file.changing()).await;
-            match self.is_done(file, BufferedChanges::is_stored) {
-                true => Ok(()),
-                false => gathering(true, self.flush_locked(RequestId::random(), file)).await,
-            }
-        };
-        let mut flush = Box::pin(flush);
-        let result = loop {
-            // An outage of the leader delays all users alike, and must not let one overtake another.
-            let reaches_leader = || self.shared.leases.time().shared_valid();
-            let has_reached = reaches_leader();
-            match self.shared.bound().of(STUCK_AFTER).wait(&mut flush).await {
-                Some(result) => break result,
-                None if has_reached && reaches_leader() => self.report_stuck(file.inode, Obstacle::Servers),
-                None => {}
-            }
-        };
-        match result {
-            Err(ClientError::TimedOut { .. }) => self.report_stuck(file.inode, Obstacle::Servers),
-            Err(ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace | FsError::QuotaExceeded)) => {
-                self.report_stuck(file.inode, Obstacle::Space);
-            }
-            Ok(()) | Err(_) => {}
+/// Makes one attempt, like the flush for a recall. The background flush repeats it after a failure.
+#[boxed]
+async fn store(writeback: Arc<Writeback>, file: Arc<FileState>) {
+    let Writeback { shared, delegations, .. } = &*writeback;
+    let mut flush = Box::pin(async {
+        let file = &delegations.hurry(file.changing()).await;
+        match writeback.is_done(file, BufferedChanges::is_stored) {
+            true => Ok(()),
+            false => gathering(true, writeback.flush_locked(RequestId::random(), file)).await,
         }
-    }
-
-    fn report_stuck(&self, inode: InodeId, obstacle: Obstacle) {
-        if self.delegations.set_stuck(inode, obstacle) {
+    });
+    let report_stuck = |obstacle: Obstacle| {
+        if delegations.closes().set_stuck(file.inode, obstacle) {
             tracing::warn!(
-                %inode, ?obstacle,
+                inode = %file.inode, ?obstacle,
                 "cannot store a closed file yet; the names that its user has changed since then wait for it"
             );
         }
+    };
+    let result = loop {
+        // An outage of the leader delays all users alike, and must not let one overtake another.
+        let reaches_leader = || shared.leases.time().shared_valid();
+        let has_reached = reaches_leader();
+        match shared.bound().of(STUCK_AFTER).wait(&mut flush).await {
+            Some(result) => break result,
+            None if has_reached && reaches_leader() => report_stuck(Obstacle::Servers),
+            None => {}
+        }
+    };
+    match result {
+        Err(ClientError::TimedOut { .. }) => report_stuck(Obstacle::Servers),
+        Err(ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace | FsError::QuotaExceeded)) => {
+            report_stuck(Obstacle::Space);
+        }
+        Ok(()) | Err(_) => {}
     }
 }

@@ -4,7 +4,6 @@
 
 pub(super) mod background_flush;
 pub(super) mod closed_files;
-mod commits;
 pub(super) mod discard;
 mod flush_queue;
 mod synced_writes;
@@ -15,25 +14,24 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, PoolId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
+use cairn_proto::protocol::metadata::LoggedOperation;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
-pub(crate) use commits::Uploaded;
 use futures::future::try_join_all;
 pub use synced_writes::SyncScope;
 use tokio::time::Instant;
 
-use self::commits::With;
 use self::flush_queue::{FlushPermits, FlushQueue};
-use super::access_times::AccessTimes;
+use super::commits::{Commits, Uploaded, With, begin_commit};
 use super::delegations::{Delegations, cancel_signal};
-use super::router::Router;
 use super::shared::Shared;
 use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
-use crate::blocks::upload::Upload;
+use crate::blocks::upload::{Refusal, Upload};
 use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
 use crate::loss_reports::Loss;
+use crate::open_files::dirty_map::Committing;
 use crate::open_files::{BufferedChanges, Changing, FileState};
 
 /// The delay before a replay that has failed is repeated.
@@ -51,8 +49,7 @@ component! {
     pub struct Writeback {
         shared: Arc<Shared>,
         delegations: Arc<Delegations>,
-        router: Arc<Router>,
-        access_times: Arc<AccessTimes>,
+        commits: Arc<Commits>,
         blocks: Arc<BlockReader>,
     } with {
         reservation: Arc<SpaceReservation> = shared.backend.space_reservation(),
@@ -170,7 +167,7 @@ impl Writeback {
             let mut inner = file.lock();
             let inline = inner.fits_inline();
             let (owed, all_writes) = inner.buffer.begin_flush(inline, spared);
-            self.delegations.begin_flush(file.inode, all_writes.is_some());
+            self.delegations.closes().begin_flush(file.inode, all_writes.is_some());
             (inner.buffer.dirty().uploads(), owed, all_writes)
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
@@ -180,7 +177,7 @@ impl Writeback {
             // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
             // must be stored before that client makes its own changes. A truncation may free the space that is missing.
             cancel_signal();
-            self.delegations.begin_flush(file.inode, false);
+            self.delegations.closes().begin_flush(file.inode, false);
             let with = if matches!(error, ClientError::NoSpace { .. }) { With::Both } else { With::Attributes };
             return self.commit_parts(request, file, &[], with).await.and(Err(error));
         }
@@ -190,7 +187,7 @@ impl Writeback {
         if let Some(mark) = all_writes {
             file.lock().buffer.stored(&self.shared.journal, mark);
         }
-        self.delegations.end_flush(file.inode);
+        self.delegations.closes().end_flush(file.inode);
         Ok(())
     }
 
@@ -198,7 +195,7 @@ impl Writeback {
     fn is_done(&self, file: &FileState, is_done: impl FnOnce(&BufferedChanges) -> bool) -> bool {
         let inner = file.lock();
         if inner.buffer.is_stored() {
-            self.delegations.end_closes(file.inode);
+            self.delegations.closes().end_closes(file.inode);
         }
         is_done(&inner.buffer)
     }
@@ -207,7 +204,7 @@ impl Writeback {
     #[boxed]
     async fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         if !error.is_temporary() {
-            if !self.delegations.precedes_name(file.inode) {
+            if !self.delegations.closes().precedes_name(file.inode) {
                 return self.discard_changes(file, error).await;
             }
             // Only a successor can drop the names that follow the file. It makes one more attempt first.
@@ -238,11 +235,60 @@ impl Writeback {
                 None => return self.flush_locked(request, file).await,
                 Some(parts) if parts.is_empty() => return Ok(()),
                 Some(parts) => {
-                    self.delegations.begin_flush(file.inode, false);
+                    self.delegations.closes().begin_flush(file.inode, false);
                     self.commit_parts(request, file, &parts, With::Truncation).await?;
                 }
             }
         }
+    }
+
+    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more ranges
+    /// than fit into one mutation.
+    async fn commit_parts(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        parts: &[Committing],
+        with: With,
+    ) -> Result<(), ClientError> {
+        let committed = loop {
+            let answer =
+                self.commits.commit(request, file, parts.iter().filter_map(Committing::extent).collect(), with).await;
+            // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
+            match answer.as_ref().err().and_then(Refusal::of) {
+                Some(refusal) => {
+                    refusal.apply_to(parts.iter().map(|part| &part.upload));
+                    try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
+                }
+                None => break answer?,
+            }
+        };
+        let Some(committed) = committed else { return Ok(()) };
+        parts.iter().for_each(|part| part.upload.committed());
+        {
+            let mut inner = file.lock();
+            inner.buffer.committed(parts);
+            self.commits.end_commit(&mut inner, committed);
+        }
+        self.shared.files.unmark_if_clean(file);
+        Ok(())
+    }
+
+    /// Uploads the changes that a predecessor had buffered, and returns the operation that commits them. Returns `None`
+    /// after any failure. The caller discards the buffer.
+    pub(crate) async fn upload_replayed(&self, request: RequestId, file: &FileState) -> Option<Uploaded> {
+        let (uploads, parts) = {
+            let mut inner = file.lock();
+            let inline = inner.fits_inline();
+            let (parts, _) = inner.buffer.begin_flush(inline, Duration::ZERO);
+            (inner.buffer.dirty().uploads(), parts)
+        };
+        try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await.ok()?;
+        let (mutation, _) =
+            begin_commit(file, parts.iter().map(Committing::extent).collect::<Option<_>>()?, With::Both)?;
+        file.lock().buffer.end_sending(None);
+        let time = self.shared.leases.clock().time_of_day();
+        Some(Uploaded { operation: LoggedOperation { time, inode: None, user: None, mutation }, parts })
     }
 
     pub(super) async fn store(
@@ -279,7 +325,7 @@ impl Writeback {
             report
         };
         self.shared.files.unmark_if_clean(file);
-        self.delegations.end_closes(file.inode);
+        self.delegations.closes().end_closes(file.inode);
         match report {
             Some(report) => report.await,
             None => tracing::debug!(inode = %file.inode, %error, "a flush failed, but it had nothing left to write"),

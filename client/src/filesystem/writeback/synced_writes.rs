@@ -13,10 +13,10 @@ use cairn_runtime::boxed;
 use tokio::sync::oneshot;
 
 use super::Writeback;
-use super::commits::With;
 use crate::calls::context::check_deadline;
 use crate::cluster::ClientError;
 use crate::filesystem::Caller;
+use crate::filesystem::commits::With;
 use crate::filesystem::delegations::signal_when_logged;
 use crate::open_files::{Changing, FileHandle, FileState, WHOLE_MOUNT};
 
@@ -41,7 +41,7 @@ impl Writeback {
         if !handle.writable {
             return Ok(());
         }
-        self.delegations.closed(handle.file(), handle.user(), false);
+        self.delegations.closes().closed(handle.file(), handle.user(), false);
         let may_buffer = handle.file().lock().exclusive_lease.may_buffer(&self.shared.leases.time());
         let result = if may_buffer { Ok(()) } else { self.sync_handle(request, handle, SyncScope::Everything).await };
         handle.pending_failure().map_or(result, Err)
@@ -184,19 +184,22 @@ impl Writeback {
             }
             let extents = inner.buffer.sync_inline()?;
             self.delegations
+                .closes()
                 .begin_flush(file.inode, wanted == SyncScope::Everything || inner.buffer.pending().is_none());
             extents
         };
         let with = if wanted == SyncScope::Everything { With::Both } else { With::Truncation };
-        let answer = self.commit(request, file, extents, with).await;
+        let answer = self.commits.commit(request, file, extents, with).await;
         let result = {
             let mut inner = file.lock();
             inner.buffer.synced(answer.is_ok());
-            answer.map(|committed| committed.into_iter().for_each(|committed| self.end_commit(&mut inner, committed)))
+            answer.map(|committed| {
+                committed.into_iter().for_each(|committed| self.commits.end_commit(&mut inner, committed))
+            })
         };
         self.shared.files.unmark_if_clean(file);
         if result.is_ok() {
-            self.delegations.end_flush(file.inode);
+            self.delegations.closes().end_flush(file.inode);
         }
         if let Err(error) = &result {
             self.flush_failed(file, error).await;

@@ -83,6 +83,7 @@ impl Setup {
             client.names.unlink(caller(), self.directory, name(&text)).await.expect("unlink");
         }
         client.names.remove_directory(caller(), InodeId::ROOT, name("large")).await.expect("rmdir");
+        client.writeback.sync_directory(caller()).await.expect("fsync");
         assert_eq!(self.cluster.find(self.directory), None);
         self.cluster.requests() - before
     }

@@ -43,7 +43,13 @@ async fn appends_follow_those_of_another_client_whole_and_in_order() {
         write(&now, handle, 0, b"4").await;
         now.writeback.sync_directory(caller()).await.expect("nothing is lost");
         let expected = [&b"0 synced theirs 1 "[..], &line, b"3 4"].concat();
-        assert!(scene.files().await == files([("log", &expected)]), "{absence:?}");
+        let found = &scene.files().await["log"];
+        assert!(
+            *found == expected,
+            "{absence:?}: {} bytes, {}",
+            found.len(),
+            found[..found.len().min(30)].escape_ascii()
+        );
     }
 }
 

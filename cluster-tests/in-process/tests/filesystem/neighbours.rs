@@ -232,10 +232,14 @@ async fn closed_inline_files_are_flushed_with_the_first_that_is_due() {
     let cluster = MemoryCluster::start().await;
     let interval = Duration::from_secs(1);
     let client = mount_as(&cluster, MountSettings { flush_interval: interval, ..impatient(false) }).await.filesystem;
+    let mut made = Vec::new();
+    for text in ["due", "small", "large", "open"] {
+        made.push(create_in(&client, InodeId::ROOT, text, 0o644).await);
+    }
     let mut inodes = Vec::new();
-    for (text, size, is_closed) in [("due", 1, true), ("small", 4096, true), ("large", 4097, true), ("open", 1, false)]
+    for ((inode, handle), (size, is_closed)) in
+        made.into_iter().zip([(1, true), (4096, true), (4097, true), (1, false)])
     {
-        let (inode, handle) = create_in(&client, InodeId::ROOT, text, 0o644).await;
         write(&client, handle, 0, &vec![1; size]).await;
         if is_closed {
             client.handles.release(handle);

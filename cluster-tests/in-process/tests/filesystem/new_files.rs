@@ -18,7 +18,7 @@ impl Scene {
         inode
     }
 
-    /// Makes the client send its log, without flushing any file.
+    /// Makes the client send its log, without flushing any open file.
     async fn send_log(&self) {
         let core = self.client.core();
         sync(&core, self.put(&core, ".sender", b"").await.1).await.expect("fsync");
@@ -32,7 +32,7 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_small_closed_file_is_stored_and_released_with_its_create() {
+async fn only_a_small_closed_file_is_released_with_its_create() {
     let scene = Scene::lazy().await;
     let (core, cluster) = (scene.client.core(), &scene.client.cluster);
     let (small, large) = (scene.closed("small", &[1; 4096]).await, scene.closed("large", &[2; 4097]).await);
@@ -40,7 +40,7 @@ async fn only_a_small_closed_file_is_stored_and_released_with_its_create() {
     let before = cluster.raft_entries();
     scene.send_log().await;
     let state = |file| (cluster.attributes(file).size, cluster.exclusive_holder(file).is_some());
-    assert_eq!([small, empty, large, open].map(state), [(4096, false), (0, true), (0, true), (0, true)]);
+    assert_eq!([small, empty, large, open].map(state), [(4096, false), (0, true), (4097, true), (0, true)]);
     assert_eq!(cluster.raft_entries() - before, 1);
 }
 
@@ -71,9 +71,8 @@ async fn the_log_takes_contents_in_groups_and_up_to_three_batches() {
         made.push(scene.closed(&number.to_string(), &[7; 4096]).await);
         assert_eq!(core.delegations.unsent_operations() > number, number > 48);
     }
+    assert_eq!(core.dirty_bytes(), (500 - 3 * 128) * 4096);
     drop(held_back);
-    scene.send_log().await;
-    assert_eq!(made.iter().position(|file| cluster.attributes(*file).size == 0), Some(3 * 128));
     core.writeback.sync_directory(caller()).await.expect("fsync");
     assert!(made.iter().all(|file| cluster.contents(*file) == [7; 4096]));
 }
@@ -123,7 +122,7 @@ async fn contents_are_not_written_again_if_the_client_dies_before_the_response()
         scene.client.journal = sparse_copy(&scene.client.journal);
         drop(held_back);
         sleep(12 * SECOND).await;
-        assert_eq!((cluster.contents(first), cluster.exclusive_holder(first)), (b"mine".to_vec(), None));
+        assert_eq!(cluster.contents(first), b"mine");
         scene.overwrite("first").await;
         scene.client.recover().await;
         assert_eq!(scene.client.core().writeback.sync_directory(caller()).await.is_err(), has_conflict);

@@ -91,6 +91,7 @@ async fn a_repeated_create_opens_an_existing_file_only_with_the_permission() {
         let groups = is_repeated.then(CallerGroups::default);
         let opened = own.handles.create_with(user, groups, (directory, name("log")), 0o666, options).await;
         assert_eq!(opened.map(|(found, _)| found.inode), if opens { Ok(file) } else { Err(FsError::Stale.into()) });
+        own.writeback.sync_directory(user).await.expect("fsync");
         assert_eq!(cluster.attributes(file).size == 0, opens, "case {number}");
     }
 }

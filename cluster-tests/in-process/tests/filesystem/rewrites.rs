@@ -10,11 +10,11 @@ use tokio::time::{sleep, timeout};
 
 use super::absence_support::{ABSENCES, Scene, files};
 use super::handover_support::{REQUEST, SECOND, open};
-use crate::memory_cluster::{caller, read, read_only, sync, write};
+use crate::memory_cluster::{caller, read, read_only, read_write, sync, write};
 
 /// Does what a shell does for `> FILE` before the command writes.
 async fn open_truncating(core: &Arc<Filesystem>, inode: InodeId) -> u64 {
-    let handle = open(core, inode).await;
+    let handle = core.handles.open(caller(), inode, read_write()).await.expect("open");
     let changes = AttributeChanges { size: Some(0), mtime: Some(TimeChange::Now), ..Default::default() };
     assert_eq!(core.updates.set_by_name(caller(), inode, changes).await.expect("truncate").size, 0);
     core.writeback.flush(REQUEST, &core.handles.handle(handle).expect("a handle")).await.expect("close");

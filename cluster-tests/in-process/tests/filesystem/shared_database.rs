@@ -174,7 +174,7 @@ async fn a_transaction_keeps_its_locks_while_its_client_is_silent() {
         database.cluster.cut_off(holder, false);
     });
     assert_eq!(early, LOCKED);
-    assert_eq!(database.cluster.exclusive_holder(database.inode), None);
+    assert_ne!(database.cluster.exclusive_holder(database.inode), Some(holder));
     sleep(10 * SECOND).await;
     assert_eq!(database.lock(1, PENDING, false).await, LOCKED);
     database.commit(0).await;

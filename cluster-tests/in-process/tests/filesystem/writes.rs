@@ -346,7 +346,7 @@ async fn a_time_that_a_program_sets_outlasts_older_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chown_before_a_write_costs_a_request_only_if_it_changes_the_owner() {
+async fn a_chown_before_a_write_shares_its_request() {
     let (cluster, filesystem) = one_mount().await;
     let (inode, handle) = create_written(&filesystem, "journal", b"first").await;
     sync(&filesystem, handle).await.unwrap();
@@ -369,7 +369,7 @@ async fn a_chown_before_a_write_costs_a_request_only_if_it_changes_the_owner() {
             "{stored:?} {shown:?}"
         );
     }
-    assert_eq!(costs, [1, 2]);
+    assert_eq!(costs, [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]

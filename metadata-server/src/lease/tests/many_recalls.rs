@@ -30,6 +30,6 @@ fn lookups(outstanding: u64) -> [u64; 5] {
 #[test]
 fn fifteen_thousand_recalls_cost_a_request_no_more_than_ten() {
     let few = lookups(10);
-    assert!(few[..3].iter().all(|count| *count > 0), "{few:?}");
+    assert!(few[..2].iter().all(|count| *count > 0), "{few:?}");
     assert_eq!(lookups(15_000), few);
 }

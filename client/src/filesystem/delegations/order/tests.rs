@@ -1,3 +1,5 @@
+//! Tests of the order in which operations, closes and flushes are stored.
+
 use std::collections::HashSet;
 
 use cairn_proto::clock::Timestamp;

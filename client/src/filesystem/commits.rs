@@ -1,17 +1,17 @@
 //! Commits the buffered changes of a file whose blocks are durable. Each commit is one `Mutation::Flush`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{Generation, RequestId};
 use cairn_proto::protocol::metadata::{Attributes, LoggedOperation, Mutation, MutationResult, Placement};
 use cairn_runtime::boxed;
-use futures::future::try_join_all;
 
-use super::Writeback;
+use super::access_times::AccessTimes;
+use super::delegations::Delegations;
+use super::router::Router;
+use super::shared::Shared;
 use crate::backend::unexpected;
-use crate::blocks::upload::Refusal;
 use crate::cluster::ClientError;
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::{FileInner, FileState, PendingChanges};
@@ -37,7 +37,7 @@ pub(super) struct Sent {
 /// The flush of a predecessor's changes, whose blocks are durable.
 pub(crate) struct Uploaded {
     pub(crate) operation: LoggedOperation,
-    parts: Vec<Committing>,
+    pub(super) parts: Vec<Committing>,
 }
 
 impl Uploaded {
@@ -48,7 +48,11 @@ impl Uploaded {
 }
 
 /// Returns the mutation that stores extents and other buffered changes, or `None` if there is nothing to store.
-fn begin_commit(file: &FileState, extents: Vec<(NewExtent, Generation)>, with: With) -> Option<(Mutation, Sent)> {
+pub(super) fn begin_commit(
+    file: &FileState,
+    extents: Vec<(NewExtent, Generation)>,
+    with: With,
+) -> Option<(Mutation, Sent)> {
     let mut inner = file.lock();
     let (extents, generations): (Vec<_>, Vec<_>) = extents.into_iter().unzip();
     let placement = if with == With::Attributes { Placement::Offsets } else { inner.buffer.placement() };
@@ -65,38 +69,17 @@ fn begin_commit(file: &FileState, extents: Vec<(NewExtent, Generation)>, with: W
     Some((mutation, Sent { replaces, written, pending }))
 }
 
-impl Writeback {
-    /// Commits ranges whose blocks are durable. One mutation suffices, because the dirty map never holds more ranges
-    /// than fit into one mutation.
-    pub(super) async fn commit_parts(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        parts: &[Committing],
-        with: With,
-    ) -> Result<(), ClientError> {
-        let committed = loop {
-            let answer = self.commit(request, file, parts.iter().filter_map(Committing::extent).collect(), with).await;
-            // The loop ends because each retry uses a newer partition table, newer replicas, or the default pool.
-            match answer.as_ref().err().and_then(Refusal::of) {
-                Some(refusal) => {
-                    refusal.apply_to(parts.iter().map(|part| &part.upload));
-                    try_join_all(parts.iter().map(|part| self.store(request, file, &part.upload))).await?;
-                }
-                None => break answer?,
-            }
-        };
-        let Some(committed) = committed else { return Ok(()) };
-        parts.iter().for_each(|part| part.upload.committed());
-        {
-            let mut inner = file.lock();
-            inner.buffer.committed(parts);
-            self.end_commit(&mut inner, committed);
-        }
-        self.shared.files.unmark_if_clean(file);
-        Ok(())
+component! {
+    /// Sends the commits of all files.
+    pub(crate) struct Commits {
+        shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
     }
+}
 
+impl Commits {
     /// Sends extents, whose data must be durable or inline. The caller passes the result to [`Self::end_commit`].
     #[boxed]
     pub(super) async fn commit(
@@ -126,24 +109,7 @@ impl Writeback {
         inner.buffer.end_sending(sent.pending);
         // A later flush must not take the place of a close and so overtake the operations that only a clean file allows.
         if inner.buffer.is_stored() {
-            self.delegations.end_closes(attributes.inode);
+            self.delegations.closes().end_closes(attributes.inode);
         }
-    }
-
-    /// Uploads the changes that a predecessor had buffered, and returns the operation that commits them. Returns `None`
-    /// after any failure. The caller discards the buffer.
-    pub(crate) async fn upload_replayed(&self, request: RequestId, file: &FileState) -> Option<Uploaded> {
-        let (uploads, parts) = {
-            let mut inner = file.lock();
-            let inline = inner.fits_inline();
-            let (parts, _) = inner.buffer.begin_flush(inline, Duration::ZERO);
-            (inner.buffer.dirty().uploads(), parts)
-        };
-        try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await.ok()?;
-        let (mutation, _) =
-            begin_commit(file, parts.iter().map(Committing::extent).collect::<Option<_>>()?, With::Both)?;
-        file.lock().buffer.end_sending(None);
-        let time = self.shared.leases.clock().time_of_day();
-        Some(Uploaded { operation: LoggedOperation { time, inode: None, user: None, mutation }, parts })
     }
 }

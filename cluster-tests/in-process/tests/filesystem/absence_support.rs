@@ -18,7 +18,9 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::handover_support::{SECOND, journal, list, memory_file, open};
-use crate::memory_cluster::{MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, until, write};
+use crate::memory_cluster::{
+    MemoryCluster, Mount, caller, impatient, mount_as, name, read_whole, read_write, until, write,
+};
 
 /// The session timeout of a [`Scene`]. A wait in paused time costs as much as the servers do in that time.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(75);
@@ -161,7 +163,7 @@ impl Scene {
             let handle =
                 open(other, other.lookups.lookup(caller(), self.directory, name(&text)).await.expect("lookup").inode)
                     .await;
-            files.insert(text, read(other, handle).await);
+            files.insert(text, read_whole(other, handle).await);
             other.handles.release(handle);
         }
         other.directories.release_directory(listing);

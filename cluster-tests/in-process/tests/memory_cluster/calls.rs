@@ -155,6 +155,18 @@ pub async fn read(filesystem: &Arc<Filesystem>, handle: u64) -> Vec<u8> {
     filesystem.reader.read(RequestId::random(), &filesystem.handles.handle(handle).unwrap(), 0, 1 << 20).await.unwrap()
 }
 
+/// All bytes of a file of any size.
+pub async fn read_whole(filesystem: &Arc<Filesystem>, handle: u64) -> Vec<u8> {
+    let (handle, mut bytes) = (filesystem.handles.handle(handle).unwrap(), Vec::new());
+    loop {
+        let part = filesystem.reader.read(RequestId::random(), &handle, bytes.len() as u64, 1 << 20).await.unwrap();
+        bytes.extend(&part);
+        if part.len() < 1 << 20 {
+            return bytes;
+        }
+    }
+}
+
 /// fsync of a program that waits no longer than this. It is not done by then.
 #[boxed]
 pub async fn sync_too_slow(filesystem: &Arc<Filesystem>, handle: u64, bound: Duration) {

@@ -87,6 +87,8 @@ pub(crate) enum Rule {
     MovedAppends,
     /// The appointment of a manager or a gateway gives the access list a new version.
     ListedAppointments,
+    /// A session may use its reserved inode numbers in any order.
+    SkippedNumbers,
 }
 
 impl Rule {
@@ -120,6 +122,7 @@ impl Rule {
             | Self::MovedAppends
             | Self::ListedAppointments
             | Self::SharedMemory
+            | Self::SkippedNumbers
             | Self::UncheckedClients => 10,
         }
     }

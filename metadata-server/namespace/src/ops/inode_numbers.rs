@@ -15,8 +15,10 @@ use crate::state::State;
 
 /// The largest inode number. Clients use bits 48 to 63 of an inode number for snapshot tags.
 const LAST_INODE: u64 = (1 << 48) - 1;
-/// The maximum number of ranges per session. A client requests the next range before it has used up the current one.
-const RANGES_MAX: usize = 4;
+/// The maximum number of ranges per session. Each create that waits in a client's operation log may need one.
+const RANGES_MAX: usize = 10_000;
+/// That maximum before [`Rule::SkippedNumbers`].
+const ASCENDING_RANGES_MAX: usize = 4;
 
 /// Allocates the next number for a new inode.
 pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
@@ -37,18 +39,33 @@ fn publish_bound(state: &mut State<'_, '_>, last: u64, new_last: u64) -> Result<
     Ok(())
 }
 
-/// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order.
-/// Skipped numbers cannot be used later.
+/// Uses one of the session's reserved numbers for a new inode. Skipped numbers stay reserved, because the creates of one
+/// user can overtake those of another.
 pub(super) fn take(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<InodeId, Fault> {
     let key = keys::reserved_inodes(session);
     let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
     let Some(range) = reserved.0.iter().position(|(next, end)| (*next..*end).contains(&id.0)) else {
         return Err(FsError::Invalid.into());
     };
-    reserved.0.drain(..range);
-    reserved.0[0].0 = id.0 + 1;
+    if state.follows(Rule::SkippedNumbers)? {
+        split(&mut reserved.0, range, id.0);
+    } else {
+        reserved.0.drain(..range);
+        reserved.0[0].0 = id.0 + 1;
+    }
     state.put(key, &reserved);
     record_created(state, id)
+}
+
+/// Removes a number from the range with this index.
+fn split(ranges: &mut Vec<(u64, u64)>, index: usize, number: u64) {
+    let (next, end) = ranges[index];
+    ranges.splice(index..=index, [(next, number), (number + 1, end)].into_iter().filter(|(next, end)| next < end));
+    drop_oldest(ranges, RANGES_MAX);
+}
+
+fn drop_oldest(ranges: &mut Vec<(u64, u64)>, kept: usize) {
+    ranges.drain(..ranges.len().saturating_sub(kept));
 }
 
 fn record_created(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fault> {
@@ -70,8 +87,25 @@ pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32)
     let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
     reserved.0.retain(|(next, end)| next < end);
     reserved.0.push((last + 1, new_last + 1));
-    let surplus = reserved.0.len().saturating_sub(RANGES_MAX);
-    reserved.0.drain(..surplus);
+    let kept = if state.follows(Rule::SkippedNumbers)? { RANGES_MAX } else { ASCENDING_RANGES_MAX };
+    drop_oldest(&mut reserved.0, kept);
     state.put(key, &reserved);
     Ok(MutationResult::InodeNumbers { first: InodeId(last + 1), count })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_create_of_a_full_log_keeps_its_number_and_only_further_gaps_are_dropped() {
+        assert!(tunables().log_operations + ASCENDING_RANGES_MAX <= RANGES_MAX);
+        let mut ranges = vec![(0, u64::MAX)];
+        for gap in 0..RANGES_MAX as u64 {
+            assert_eq!(ranges[0].0, 0);
+            let last = ranges.len() - 1;
+            split(&mut ranges, last, 2 * gap + 1);
+        }
+        assert_eq!((ranges.len(), ranges[0]), (RANGES_MAX, (2, 3)));
+    }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Open {
     pub(crate) writers: u32,
 }
 
-/// The ranges of inode numbers that a session has reserved, in order of use. Each range consists of the next unused
+/// The ranges of inode numbers that a session has reserved, in ascending order. Each range consists of the next unused
 /// number and the exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReservedInodes(pub(crate) Vec<(u64, u64)>);

@@ -1,5 +1,6 @@
 //! Files whose create, contents and release share a batch.
 
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode};
 
@@ -28,6 +29,28 @@ fn contents_need_their_create_in_the_same_batch() {
         };
         assert_eq!(refused(1, vec![logged(creation(ROOT, "file", NewNode::File)), contents.clone()]), []);
         assert_eq!(refused(2, vec![contents]), errors);
+    }
+}
+
+#[test]
+fn a_reserved_number_can_be_used_after_a_higher_one_but_only_once() {
+    let (level, invalid) = (Rule::SkippedNumbers.level(), |index| (index, FsError::Invalid));
+    for (level, errors) in
+        [(level - 1, vec![invalid(1), invalid(2), invalid(3)]), (level, vec![invalid(2), invalid(3)])]
+    {
+        let mut machine = Machine::at_level(level);
+        let (session, time) = (machine.open_session(), machine.now());
+        let reserved = machine.mutate(session, Mutation::ReserveInodes { count: 3 });
+        let Ok(MutationResult::InodeNumbers { first, .. }) = reserved else { panic!("{reserved:?}") };
+        let create = |(name, number): (&str, u64)| {
+            let (inode, mutation) = (Some(InodeId(first.0 + number)), creation(ROOT, name, NewNode::Fifo));
+            LoggedOperation { time, inode, user: None, mutation }
+        };
+        let operations = [("a", 1), ("b", 0), ("c", 0), ("d", 1), ("e", 2)].map(create).to_vec();
+        match machine.act(with_fences(stamp(session, 1, 1), Mutation::Batch { operations }, &[ROOT], None)) {
+            Outcome::Mutated { result: Ok(MutationResult::Batch { refused, .. }), .. } => assert_eq!(refused, errors),
+            other => panic!("{other:?}"),
+        }
     }
 }
 

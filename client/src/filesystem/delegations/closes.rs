@@ -108,7 +108,8 @@ impl Closes<'_> {
                     None => return Ok(()),
                     Some(true) => return Err(FsError::NoSpace.into()),
                     Some(false) if log.is_lost() => return Err(self.shared.session_is_over()),
-                    Some(false) if log.order.need(up_to) => self.log.work.send_replace(()),
+                    // The last of the requested flushes sends the batch, which the earlier operations then share.
+                    Some(false) if !log.order.awaits_flush() && log.order.need(up_to) => self.log.work.send_replace(()),
                     Some(false) => {}
                 }
             }

@@ -103,15 +103,15 @@ pub struct Arguments {
     #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=86_400))]
     pub idle_after_s: u64,
     /// Let calls wait for the cluster through an outage of any length. This is the default
-    #[arg(long, overrides_with = "hard", help_heading = "Network")]
+    #[arg(long, overrides_with = "hard", help_heading = "Outages")]
     pub hard: bool,
     /// Fail a call with ETIMEDOUT after 30 seconds without progress, or after the time of --call-timeout-s. A page fault
     /// then raises SIGBUS
-    #[arg(long, overrides_with = "soft", help_heading = "Network")]
+    #[arg(long, overrides_with = "soft", help_heading = "Outages")]
     pub soft: bool,
     /// Fail a call with ETIMEDOUT after this many seconds without progress. 0 means no timeout, like --hard [default: 0,
     /// or 30 with --soft]
-    #[arg(long, value_name = "SECONDS", help_heading = "Network")]
+    #[arg(long, value_name = "SECONDS", help_heading = "Outages")]
     #[arg(value_parser = Unit::Seconds.parser::<u64>(0..=u32::MAX.into()))]
     pub call_timeout_s: Option<u64>,
     /// Let applications read at most this many bytes per second, such as 200M. Reads from the kernel's page cache do

@@ -55,10 +55,10 @@ fn conflicting_writes(timeouts: &'static str, pause: Duration) {
     let [mut kept_open, mut closed] = ["open", "closed"].map(|name| open(&here.join(name)));
     sync(&here).expect("fsync");
 
+    fs::write(here.join("unrelated"), "unrelated").expect("write");
     kept_open.write_all(b"first client, open file").expect("write");
     closed.write_all(b"first client, closed file").expect("write");
     drop(closed);
-    fs::write(here.join("unrelated"), "unrelated").expect("write");
     let (frozen, begun) = (cluster.freeze("mount1"), Instant::now());
     for name in ["open", "closed"] {
         let mut file = open(&there.join(name));
@@ -105,6 +105,8 @@ fn a_conflicting_write_is_kept_aside_and_reported_after_an_expiry() {
 #[test]
 fn a_conflicting_create_is_kept_aside_and_reported() {
     let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts(LONG_SESSIONS));
+    // The first directory makes the client reserve inode numbers.
+    fs::create_dir(cluster.mount(1).join("first")).expect("mkdir");
     let (here, there) = (cluster.mount(1).join("work"), cluster.add_mount().join("work"));
     // The client changes a directory that it has created without asking the leader.
     fs::create_dir(&here).and_then(|()| sync(&here)).expect("mkdir");

@@ -79,7 +79,7 @@ impl Deadline {
 }
 
 pub(crate) fn timed_out(what: &'static str, waited: Duration) -> ClientError {
-    ClientError::TimedOut { what, waited, tried: "the call's timeout expired".to_owned() }
+    ClientError::TimedOut { what, waited, tried: "the call's timeout expired, or its caller was killed".to_owned() }
 }
 
 /// Checks that the current call is not late. A call that may have waited must run this check before changing anything.

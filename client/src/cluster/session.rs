@@ -155,7 +155,7 @@ impl Session {
         {
             self.leases.end();
             self.wakes.wake_all();
-            tracing::error!(session = %self.id, "the cluster has ended this session");
+            tracing::warn!(session = %self.id, "the cluster has ended this session");
         }
         result
     }

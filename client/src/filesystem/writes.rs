@@ -255,6 +255,9 @@ impl Writer {
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
+        if file.lock().buffer.replaces() {
+            file.wait_for_renewal(|| self.shared.leases.time()).await;
+        }
         let wants_next_turn = || file.lock().exclusive_lease.turn().wants_next();
         // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
         // second attempt.
@@ -270,7 +273,7 @@ impl Writer {
             }
             self.updates.remove_capability(caller, file).await?;
             self.ensure_capacity(request, file, data.len()).await?;
-            let Some(charge) = self.charge(data.len()).await? else { break };
+            let Some(charge) = self.charge(write, data.len()).await? else { break };
             check_no_loss(file, failures)?;
             let outcome = self.buffer(write, data, charge)?;
             if outcome == Buffering::Done || !wants_next_turn() {
@@ -303,13 +306,37 @@ impl Writer {
 
     /// Charges a write of `bytes` bytes to the space reservation, and waits for reserved space if necessary. Returns
     /// `None` if there is not enough reserved space and waiting would not help.
-    async fn charge(&self, bytes: usize) -> Result<Option<Charge>> {
-        let charging = self.reservation.charge(DirtyMap::cost(bytes));
+    async fn charge(&self, write: Write<'_>, bytes: usize) -> Result<Option<Charge>> {
+        let charging = async {
+            match self.reservation.charge(DirtyMap::cost(bytes)).await {
+                None => self.charge_rewrite(write, bytes).await,
+                charged => charged,
+            }
+        };
         self.shared.bound().wait(charging).await.ok_or_else(|| ClientError::TimedOut {
             what: "write",
             waited: self.shared.settings.call_timeout,
             tried: format!("{} bytes are waiting to be committed", self.reservation.used()),
         })
+    }
+
+    /// Keeps the data of a rewrite with its truncation, which a direct write would store first. Inline data needs no
+    /// space on the chunk servers. Other data waits for the reservation, unless the disks need the truncation's space.
+    #[boxed]
+    async fn charge_rewrite<'w>(&'w self, Write { file, place, .. }: Write<'w>, bytes: usize) -> Option<Charge> {
+        let (cost, mut charge) = (DirtyMap::cost(bytes), None);
+        file.wait_for_rewrite(|inner| {
+            let offset = if let Place::At(offset) = place { offset } else { inner.size() };
+            let is_inline =
+                inner.fits_inline() && offset.saturating_add(bytes as u64) <= tunables().inline_bytes as u64;
+            charge = match is_inline {
+                true => Some(self.reservation.charge_acknowledged(cost)),
+                false => self.reservation.try_charge(cost),
+            };
+            charge.is_some() || self.reservation.is_full()
+        })
+        .await;
+        charge
     }
 
     /// Buffers the data if that is allowed.

@@ -163,9 +163,9 @@ async fn finish_saving(recovery: Arc<Recovery>, mut running: Option<BoxFuture<'s
 }
 
 fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
-    const REMEDY: &str = "its user can change no name on this mount until `sync DIRECTORY` or `sync FILE` has failed \
-                          once. After `sync FILE`, the file can be renamed, and written through new descriptors. A \
-                          program that has it open must open it again or call fsync";
+    const REMEDY: &str = "its user may be unable to change names and attributes on this mount until `sync DIRECTORY` or \
+                          `sync FILE` has failed once. After `sync FILE`, the file can be renamed, and written through \
+                          new descriptors. A program that has it open must open it again or call fsync";
     let (path, reason) = (manifest::path(&item.place, known), Printable(reason));
     let inode = item.inode.map(|inode| inode.0);
     match item.kind {

@@ -8,8 +8,9 @@ use cairn_proto::protocol::metadata::OpenMode;
 use tokio::time::{Instant, sleep};
 
 use super::{FileInner, FileState, at_end};
+use crate::cluster::LeaseTime;
 
-/// How long each of the two waits for the other at most. A truncation is not buffered for longer either.
+/// The longest wait here. A truncation is not buffered for longer either.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -38,7 +39,17 @@ impl FileState {
         recall
     }
 
-    async fn wait_until(&self, is_over: impl Fn(&mut FileInner) -> bool) {
+    /// Waits while a truncation is buffered, until `is_ready` returns true.
+    pub(crate) async fn wait_for_rewrite(&self, mut is_ready: impl FnMut(&FileInner) -> bool) {
+        self.wait_until(|inner| !inner.buffer.replaces() || is_ready(inner)).await;
+    }
+
+    /// Waits while the client holds the exclusive lease, but may not use it until a keep-alive has renewed it.
+    pub(crate) async fn wait_for_renewal(&self, time: impl Fn() -> LeaseTime) {
+        self.wait_until(|inner| !inner.exclusive_lease.is_held() || time().exclusive_valid()).await;
+    }
+
+    async fn wait_until(&self, mut is_over: impl FnMut(&mut FileInner) -> bool) {
         let end = Instant::now() + WAIT_MAX;
         while !is_over(&mut self.lock()) && Instant::now() < end {
             sleep(CHECK_INTERVAL).await;

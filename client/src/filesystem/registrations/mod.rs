@@ -154,6 +154,8 @@ impl Registrations {
             let mutation = typed!(Mutation::AcquireToRewrite { inode: file.inode });
             self.open_in_cluster(request, &registering, OpenMode::Write, mutation).await?;
         }
+        drop(registering);
+        file.wait_for_renewal(|| self.shared.leases.time()).await;
         Ok(may_buffer())
     }
 

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::absence_support::{ABSENCES, Scene, files};
 use super::handover_support::{REQUEST, SECOND, open};
-use crate::memory_cluster::{caller, read, read_only, read_write, sync, write};
+use crate::memory_cluster::{caller, read, read_only, read_whole, read_write, sync, write};
 
 /// Does what a shell does for `> FILE` before the command writes.
 async fn open_truncating(core: &Arc<Filesystem>, inode: InodeId) -> u64 {
@@ -40,13 +40,34 @@ async fn the_truncation_is_seen_at_once_and_stored_with_the_data() {
         assert_eq!(read(&core, handle).await, b"");
         write(&core, handle, 1, &vec![2; new - 1]).await;
         let expected = [vec![0], vec![2; new - 1]].concat();
-        assert!(read(&core, handle).await == expected, "a hole does not show the old bytes");
+        assert!(read_whole(&core, handle).await == expected, "a hole does not show the old bytes");
         let shown = core.reader.attributes(REQUEST, inode).await.expect("stat");
         core.handles.release(handle);
         sleep(2 * SECOND).await;
         let stored = cluster.attributes(inode);
         assert_eq!((stored.data_version.0, stored.mtime, stored.ctime), (version.0 + 1, shown.mtime, shown.ctime));
-        assert!(cluster.contents(inode) == expected && read(&core, open(&core, inode).await).await == expected);
+        assert!(cluster.contents(inode) == expected && read_whole(&core, open(&core, inode).await).await == expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rewrite_without_a_space_reservation_is_buffered_if_it_is_small_or_gets_one_in_time() {
+    for (new, lack, is_buffered) in [(100, 9, true), (100_000, 0, true), (100_000, 9, false)] {
+        let scene = Scene::lazy().await;
+        let (core, cluster) = (scene.client.core(), &scene.client.cluster);
+        let inode = stored_config(&scene, b"old").await;
+        cluster.granted.store(0, Ordering::SeqCst);
+        sleep(3 * SECOND).await;
+        let handle = open_truncating(&core, inode).await;
+        let grant = async {
+            sleep(lack * SECOND + SECOND / 4).await;
+            cluster.granted.store(u64::MAX, Ordering::SeqCst);
+        };
+        let data = vec![2; new];
+        tokio::join!(write(&core, handle, 0, &data), grant);
+        assert_eq!(cluster.contents(inode) == b"old", is_buffered, "{new} bytes, {lack} s");
+        sync(&core, handle).await.expect("fsync");
+        assert!(cluster.contents(inode) == data);
     }
 }
 

@@ -99,19 +99,35 @@ pub(super) fn remove_all(state: &mut State<'_, '_>, session: SessionId) -> Resul
     Ok(())
 }
 
+/// Why a session asks for an exclusive lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The session can make the same changes without the lease, only more slowly.
+    Speed,
+    /// The session would have to store a truncation without the data that follows.
+    Rewrite,
+}
+
 /// Decides whether `session` may take the exclusive lease on an inode.
 ///
 /// The claim of a live session prevents the lease while it is intact, because the changes of that session could
 /// otherwise be stored only after a recall. A claim on a file also does so while it stands for locks, because the
 /// report of those locks would need a recall too. The claims of an expired session prevent nothing, because its client
 /// may never return. Feature level 7 takes a lease for a lock, because its leaders may allow local locks beside a claim.
-pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
+///
+/// A rewrite is worth those recalls, as if it had taken the lease just before the session was resumed.
+pub(super) fn admit_lease(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    id: InodeId,
+    purpose: Purpose,
+) -> Result<bool, StorageError> {
     let sessions = read::claimants(state.view(), id)?;
     for claimant in &sessions {
-        let is_live = read::is_served(state.view(), *claimant)?;
+        let goes_first = purpose == Purpose::Speed && read::is_served(state.view(), *claimant)?;
         let claim = claimed(state.view(), *claimant, id)?;
         let covers_locks = claim.is_some_and(|(claim, inode)| claim.may_have_locks() && !inode.is_directory());
-        if *claimant == session || (is_live && (covers_locks || !claims::is_broken(state.view(), *claimant, id)?)) {
+        if *claimant == session || (goes_first && (covers_locks || !claims::is_broken(state.view(), *claimant, id)?)) {
             return Ok(false);
         }
     }

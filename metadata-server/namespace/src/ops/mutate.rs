@@ -230,8 +230,11 @@ pub(crate) fn perform(
             create::create_unnamed(state, session, &new)
         }
         Mutation::Open { inode, mode, exclusive_lease } => opens::open(state, session, *inode, *mode, *exclusive_lease),
-        Mutation::AcquireExclusive { inode } | Mutation::AcquireToRewrite { inode } => {
-            opens::acquire_exclusive(state, session, *inode)
+        Mutation::AcquireExclusive { inode } => {
+            opens::acquire_exclusive(state, session, *inode, claims::Purpose::Speed)
+        }
+        Mutation::AcquireToRewrite { inode } => {
+            opens::acquire_exclusive(state, session, *inode, claims::Purpose::Rewrite)
         }
         Mutation::GiveUpExclusive { inodes } => opens::release_exclusive(state, session, inodes),
         Mutation::Release { opens } => opens::release(state, session, opens),

@@ -9,7 +9,8 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, OpenMode};
 use cairn_proto::tunables::tunables;
 
-use super::{claims, usage};
+use super::claims::{self, Purpose};
+use super::usage;
 use crate::fault::{Fault, corrupt};
 use crate::file_map;
 use crate::keys;
@@ -43,6 +44,7 @@ pub(super) fn acquire_exclusive(
     state: &mut State<'_, '_>,
     session: SessionId,
     id: InodeId,
+    purpose: Purpose,
 ) -> Result<MutationResult, Fault> {
     let inode = read::requested_inode(state.view(), id)?;
     if inode.is_directory() && state.follows(Rule::OperationLog)? {
@@ -54,7 +56,7 @@ pub(super) fn acquire_exclusive(
     if open.is_none_or(|open| open.writers == 0) {
         return Err(FsError::Stale.into());
     }
-    take_exclusive(state, session, id)?;
+    take_exclusive(state, session, id, purpose)?;
     let exclusive = holds(state, session, id)?;
     opened(state, id, &inode, exclusive)
 }
@@ -87,7 +89,7 @@ pub(super) fn lease_unopened(state: &mut State<'_, '_>, session: SessionId, id: 
     if !state.follows(Rule::OperationLog)? {
         return Ok(false);
     }
-    take_exclusive(state, session, id)?;
+    take_exclusive(state, session, id, Purpose::Speed)?;
     let holds = holds(state, session, id)?;
     if holds {
         state.put(keys::session_open(session, id), &Marker);
@@ -111,7 +113,7 @@ pub(super) fn release_exclusive(
 /// or has a mutation fence (the leader has then recalled all other leases). If a file's lease keeps moving between
 /// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota, the
 /// flags of the inode and the claim of another session also prevent the lease.
-fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
+fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId, purpose: Purpose) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
         Some(_) => return Err(Fault::OutsideFence(vec![id])),
@@ -119,7 +121,7 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
             && !read::flags(state.view(), id)?.any()
             && !usage::forbids_lease(state, id)? =>
         {
-            let is_admitted = state.affected.created.contains(&id) || claims::admit_lease(state, session, id)?;
+            let is_admitted = state.affected.created.contains(&id) || claims::admit_lease(state, session, id, purpose)?;
             if is_admitted {
                 state.put(keys::exclusive(id), &Number(session.0));
             }
@@ -170,7 +172,7 @@ fn register(
         return Err(FsError::NoSpace.into());
     }
     if exclusive_lease && mode == OpenMode::Write {
-        take_exclusive(state, session, id)?;
+        take_exclusive(state, session, id, Purpose::Speed)?;
     }
     holds(state, session, id)
 }

@@ -98,6 +98,17 @@ fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
 }
 
 #[test]
+fn only_a_rewrite_gets_the_lease_while_the_claimant_replays() {
+    let mut scene = Scene::at_level(Rule::MovedAppends.level());
+    scene.machine.act(Action::ExpireLocks { session: scene.holder });
+    assert_eq!(scene.resume(1), Some(2));
+    assert!(!scene.other_gets_lease());
+    let acquired = scene.machine.mutate(scene.other, Mutation::AcquireToRewrite { inode: scene.file });
+    assert!(matches!(acquired, Ok(MutationResult::Opened { exclusive: true, .. })), "{acquired:?}");
+    scene.machine.check();
+}
+
+#[test]
 fn a_buffered_write_is_refused_without_a_recall_of_the_next_holder() {
     let mut scene = Scene::revoked();
     scene.machine.act(Action::ExpireSession { session: scene.holder });

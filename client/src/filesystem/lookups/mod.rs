@@ -69,9 +69,14 @@ impl Lookups {
 
     /// Returns the attributes of an inode.
     pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
-        if let Some(attributes) = self.cache.try_attributes(inode) {
-            return Ok(attributes);
+        match self.cache.try_attributes(inode) {
+            Some(attributes) => Ok(attributes),
+            None => self.ask_attributes(request, inode).await,
         }
+    }
+
+    /// Works like [`Self::attributes`] without the cache. Only this makes the stale attributes of an open file certain.
+    pub(super) async fn ask_attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
         self.recall_omitted(inode);
         let file = self.shared.files.get(inode);
         let asked = file.as_ref().map(|file| file.lock().known.marks());

@@ -36,7 +36,9 @@ pub(super) async fn buffer_truncation(
             continue;
         }
         updates.remove_capability(caller, file).await?;
-        updates.lookups.attributes(request, file.inode).await?;
+        if file.lock().known.certain().is_none() {
+            updates.lookups.ask_attributes(request, file.inode).await?;
+        }
         let ordered = updates.delegations.hurry(file.ordering()).await;
         let _changing = ordered.changing().lock().await;
         check_deadline("change")?;

@@ -75,7 +75,7 @@ impl Lookups {
         }
     }
 
-    /// Works like [`Self::attributes`] without the cache. Only this makes the stale attributes of an open file certain.
+    /// Works like [`Self::attributes`] without the cache, which cannot make the stale attributes of a file certain.
     pub(super) async fn ask_attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
         self.recall_omitted(inode);
         let file = self.shared.files.get(inode);

@@ -51,7 +51,7 @@ pub(crate) fn expect_requests_with(data_bytes: usize) {
     }
 }
 
-/// Makes the start of a block in [`MAPPINGS`] resident. That fails before Linux 5.14, which cannot resend requests.
+/// Makes the start of a block in [`MAPPINGS`] resident.
 fn populate(address: usize, bytes: usize) {
     // SAFETY: The call changes no contents, so another thread may be using the block.
     let _ = unsafe { madvise(without_provenance_mut(address), bytes, Advice::LinuxPopulateWrite) };

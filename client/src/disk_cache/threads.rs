@@ -73,8 +73,8 @@ fn work(disk: &LocalDisk, jobs: &Mutex<mpsc::Receiver<Job>>, completions: &mpsc:
     }
 }
 
-/// Starts a thread with an empty descriptor table of its own, which the threads that it starts share. On a kernel
-/// before Linux 5.9, it has the table of the process.
+/// Starts a thread with an empty descriptor table of its own, which the threads that it starts share. If a seccomp
+/// filter refuses `close_range`, it has the table of the process.
 pub(crate) fn spawn_apart(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let apart = move || {
         let mut signals = MaybeUninit::uninit();

@@ -196,12 +196,6 @@ impl KernelWrites {
         Some(DelayedWrite { file, offset: write.offset, _counted })
     }
 
-    /// Returns whether only a notification can drop the pages that no lease covers. The kernel discards all attributes
-    /// during a WRITE that extends the file, and a rate limit can make that WRITE last for seconds.
-    pub fn delay_keeps_stale_pages(&self, inode: InodeId) -> bool {
-        self.cache.pages().has_delayed_write(inode) && self.cache.pages().has_unleased_pages(inode)
-    }
-
     /// Performs a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     #[boxed]
     pub async fn write(
@@ -359,7 +353,7 @@ impl KernelWrites {
     ) -> Result<(), ClientError> {
         let (file, range, pages) = (admitted.file, write.range(data.len()), self.cache.pages());
         if write.past_pages {
-            self.write_past_pages(admitted, write, data).await?;
+            self.write_past_pages(admitted, data).await?;
         } else if write.stores_mapping {
             let conflicts = self.mapped_pages.store(admitted, write.offset, data).await?;
             self.mapped_pages.note_writeback(file);
@@ -386,34 +380,22 @@ impl KernelWrites {
     }
 
     /// Performs a write that bypasses the kernel's pages, and drops the pages that it has outdated.
-    async fn write_past_pages(
-        &self,
-        admitted: Write<'_>,
-        write: &KernelWrite,
-        data: &Bytes,
-    ) -> Result<(), ClientError> {
-        let (Write { file, place, .. }, end) = (admitted, write.range(data.len()).end);
+    async fn write_past_pages(&self, admitted: Write<'_>, data: &Bytes) -> Result<(), ClientError> {
+        let Write { file, place, .. } = admitted;
         let followed = self.writer.follow_late_changes(file).await?;
-        let (size, is_size_certain, mark) = {
+        let (size, mark) = {
             let inner = file.lock();
-            (inner.size(), inner.exclusive_lease.is_held(), inner.pages.mark())
+            (inner.size(), inner.pages.mark())
         };
         let range = match place {
             Place::At(offset) => offset..offset.saturating_add(data.len() as u64),
             Place::End => size..u64::MAX,
         };
-        // Linux may send the parts of a large write in parallel, and truncates the file to the raised size if a write
-        // with O_DIRECT fails. The size must therefore cover only bytes that are written, and that no sync can lose.
-        let may_raise_size = range.start <= size && size < range.end && !(write.direct && write.synchronous);
-        let _growing = if range.end > size || !is_size_certain { Some(file.begin_growth().await) } else { None };
         let _overwrite = matches!(place, Place::At(_)).then(|| begin_overwrite(file, range.clone()));
         self.writer.perform(admitted, data, followed).await?;
         // After another client's change, an append may have gone anywhere.
         let is_anywhere = matches!(place, Place::End) && file.lock().pages.has_changed(mark);
-        let pages = self.cache.pages();
-        if pages.written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }, true).await && may_raise_size {
-            pages.extended_past_pages(file, end).await;
-        }
+        self.cache.pages().written_past_pages(file, if is_anywhere { WHOLE_FILE } else { range }, true).await;
         file.lock().pages.note_own_change();
         Ok(())
     }

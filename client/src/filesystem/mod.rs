@@ -53,7 +53,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::locks::LockRequest;
-use cairn_runtime::boxed;
+use cairn_proto::protocol::metadata::Attributes;
 pub use caller::{Caller, CallerGroups};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -397,24 +397,16 @@ impl Filesystem {
         self.handles.handle(handle).ok()?.user()
     }
 
-    /// Returns the last size that the client has seen of a file that is in use, with its buffered writes.
-    pub fn last_size(&self, inode: InodeId) -> Option<u64> {
+    /// Returns the last attributes that the client has seen of a file that is in use, with the size at which reads end.
+    pub fn last_attributes(&self, inode: InodeId) -> Option<Attributes> {
         let file = self.shared.files.get(inode)?;
         let inner = file.lock();
-        inner.known.version().map(|_| inner.size())
+        Some(Attributes { size: inner.shown_size(), ..inner.shown(inner.known.newest()?) })
     }
 
-    /// Returns whether the kernel must not learn a file's size yet, because it may still have the old last page.
-    pub fn is_growing(&self, inode: InodeId) -> bool {
-        self.shared.files.get(inode).is_some_and(|file| file.lock().pages.is_growing())
-    }
-
-    /// Waits until the kernel may learn the size that a file has now.
-    #[boxed]
-    pub async fn until_grown(&self, inode: InodeId) {
-        if let Some(file) = self.shared.files.get(inode).filter(|file| file.lock().pages.is_growing()) {
-            file.until_grown().await;
-        }
+    /// Returns whether applications on this client have a file open or are opening it.
+    pub fn is_open(&self, inode: InodeId) -> bool {
+        self.shared.files.get(inode).is_some_and(|file| file.is_open())
     }
 
     /// Returns whether only a new modification time may be left to make the kernel drop outdated pages of a file.

@@ -364,7 +364,6 @@ impl Writer {
             }
             let is_allowed = match requires {
                 Requires::Nothing => true,
-                Requires::NoPages if end > inner.size() && inner.pages.have_readers() => false,
                 Requires::NoPages => !inner.pages.may_have(&(offset..end)),
                 Requires::CurrentPages => inner.pages.is_current(&(offset..end)),
                 Requires::CleanVersion(_) if !inner.shown_bytes(offset, end).is_empty() => false,

@@ -32,9 +32,8 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the attributes and pages of a file. Before this returns, the kernel writes back the pages that an
     /// application has modified through a memory mapping. The call waits for locked pages, so it may never return.
     async fn invalidate_pages(&self, inode: InodeId);
-    /// Like [`Self::invalidate_pages`], but does nothing if the invalidation cannot start before `latest_start`. A late
-    /// invalidation could make the kernel discard the reply that tells a read to drop stale pages. Returns whether the
-    /// pages were dropped. The default suits an implementation that starts every invalidation immediately.
+    /// Like [`Self::invalidate_pages`], but does nothing if the invalidation cannot start before `latest_start`. Returns
+    /// whether the pages were dropped. The default suits an implementation that starts every invalidation immediately.
     async fn invalidate_pages_unless_late(&self, inode: InodeId, _latest_start: Instant) -> bool {
         self.invalidate_pages(inode).await;
         true
@@ -42,11 +41,6 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Like [`Self::invalidate_pages`], but only for the pages in a byte range. A length of 0 extends to the end of the
     /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
-    /// Tells the kernel that a WRITE in progress extends a file to `size`. The call may wait for a page.
-    ///
-    /// Otherwise a reply with attributes could bring that size before the writer has applied it. Linux then zeroes the
-    /// cached bytes beyond that size, and those of later writes too if the thread that applies the reply is slow.
-    async fn raise_size(&self, _inode: InodeId, _size: u64) {}
     /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
     /// invalidation cannot finish yet, because the kernel keeps the pages of that WRITE locked until the reply. This
     /// call returns as soon as the invalidation is waiting only for locked pages. From that point on, the invalidation
@@ -65,9 +59,6 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Waits until the client has handled the writebacks of all mappings that were removed before this call. Waiting is
     /// necessary only with a kernel that ends a writeback before the client has received it.
     async fn await_writebacks(&self) {}
-    /// Waits briefly until the reads of a file have applied the size that they have requested. An invalidation would
-    /// make the kernel discard it.
-    async fn await_sizes(&self, _inode: InodeId) {}
     /// Returns whether applications use the file system through a kernel, so that a loss can stop their users.
     fn has_applications(&self) -> bool {
         true

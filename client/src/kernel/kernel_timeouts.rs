@@ -17,9 +17,7 @@ pub enum KernelWait {
     Lookup,
     /// A call that has a directory's lock gets its response, so that the kernel can invalidate entries there.
     Directory,
-    /// A thread applies the response to its truncation.
-    Truncation,
-    /// A thread applies the size that it has asked for before a read, or that its write has extended.
+    /// The kernel shows that it has taken the size of a file.
     Size,
     /// A call of the client through its own mount returns.
     OwnCall,
@@ -36,7 +34,6 @@ impl KernelWait {
             Self::Releases => "releases",
             Self::Lookup => "lookup",
             Self::Directory => "directory",
-            Self::Truncation => "truncation",
             Self::Size => "size",
             Self::OwnCall => "own_call",
             Self::Caller => "caller",

@@ -16,7 +16,6 @@ use super::known_attributes::{KnownAttributes, StaleMarks};
 use super::lone_writes::WriteHistory;
 use super::page_origins::PageOrigins;
 use super::page_races::PageRaces;
-use super::read_sizes::ReadSizes;
 use super::registration::Registration;
 use super::rewrites::Rewrites;
 use super::unreported_losses::UnreportedLosses;
@@ -50,8 +49,6 @@ pub struct FileInner {
     pub(crate) pages: PageOrigins,
     /// The requests that are filling those pages.
     pub(crate) races: PageRaces,
-    /// The sizes that the kernel was told before it read those pages.
-    pub(crate) read_sizes: ReadSizes,
     /// The writes and syncs that tell whether the file has needed its registration.
     pub(crate) history: WriteHistory,
     pub(super) rewrites: Rewrites,
@@ -76,7 +73,6 @@ impl FileInner {
             extents: ExtentMap::default(),
             pages: PageOrigins::default(),
             races: PageRaces::default(),
-            read_sizes: ReadSizes::default(),
             history: WriteHistory::default(),
             rewrites: Rewrites::default(),
             registrations: [Registration::default(); 2],

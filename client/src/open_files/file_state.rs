@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, PoolId};
 use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, MutexGuard, Notify, RwLock};
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard, Notify};
 use tokio::time::Instant;
 
 use super::file_guard::FileGuard;
@@ -33,7 +33,8 @@ pub struct FileState {
     pub(super) phase_ended: Notify,
     /// The pool for new blocks, and the time at which the leader reported that pool.
     pool: AsyncMutex<Option<(PoolId, Instant)>>,
-    growing: RwLock<()>,
+    /// Held while the kernel drops the pages that no lease covers. Those of requests with lower numbers are gone.
+    pub(crate) unleased_from: AsyncMutex<u64>,
     inner: Mutex<FileInner>,
 }
 
@@ -94,9 +95,9 @@ impl FileState {
     /// Creates the state for a file about which nothing is known yet.
     pub fn new(inode: InodeId, clock: Arc<LeaseClock>) -> Self {
         let (ordering, changing) = (AsyncMutex::new(Order), AsyncMutex::new(Commits));
-        let (registering, phase_ended, pool, growing) = Default::default();
+        let (registering, phase_ended, pool, unleased_from) = Default::default();
         let inner = Mutex::new(FileInner::new(clock));
-        Self { inode, ordering, changing, registering, phase_ended, pool, growing, inner }
+        Self { inode, ordering, changing, registering, phase_ended, pool, unleased_from, inner }
     }
 
     /// Locks the mutable part of the state.
@@ -128,20 +129,6 @@ impl FileState {
         }
         let made_in = self.lock().made_in();
         known.insert((ask(made_in).await, Instant::now())).0
-    }
-
-    /// Begins a write that extends the file past the kernel's pages. Drop the result when the kernel has dropped the
-    /// last page and knows the size. That page ends in zeros, which a read would return if the kernel learned the size
-    /// first.
-    pub(crate) async fn begin_growth(&self) -> impl Send {
-        let shared = self.growing.read().await;
-        self.lock().pages.grows(true);
-        (at_end(self, |inner| inner.pages.grows(false)), shared)
-    }
-
-    /// Waits for the writes that have [begun to extend the file](Self::begin_growth).
-    pub(crate) async fn until_grown(&self) {
-        drop(self.growing.write().await);
     }
 
     /// Merges attributes from the cluster, and returns the attributes that applications should see.

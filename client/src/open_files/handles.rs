@@ -54,7 +54,7 @@ impl FileHandle {
     fn with(reference: OpenReference, options: OpenOptions, pages: KernelPages, keeps_pages: bool) -> Self {
         let reported_failures = {
             let mut inner = reference.file().lock();
-            inner.pages.opened(keeps_pages, options.write, options.append, pages != KernelPages::Bypass);
+            inner.pages.opened(keeps_pages, options.write, options.append);
             AtomicU64::new(inner.failures.count())
         };
         Self {
@@ -206,7 +206,7 @@ impl FileHandle {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
-        self.file().lock().pages.closed(self.writable, self.opened_to_append, self.pages != KernelPages::Bypass);
+        self.file().lock().pages.closed(self.writable, self.opened_to_append);
     }
 }
 

@@ -23,7 +23,6 @@ mod page_races;
 pub mod pending_changes;
 pub mod read_ahead;
 mod read_pattern;
-mod read_sizes;
 pub mod references;
 mod registration;
 mod rewrites;

@@ -97,12 +97,8 @@ pub(crate) struct PageOrigins {
     overwritten: Vec<Overwritten>,
     /// The numbers of truncations that have begun and ended. Linux holds the writebacks of a file back during one.
     truncations: (u64, u64),
-    /// The number of writes that are extending the file past the pages.
-    growing_writes: u32,
     writers: u32,
     appenders: u32,
-    /// The number of read-only handles that use the pages.
-    readers: u32,
     fills: u64,
     /// Identifies the last change that has not passed through the pages.
     changes: u64,
@@ -130,18 +126,16 @@ fn gaps(range: &Range<u64>, parts: impl Iterator<Item = Range<u64>>) -> Vec<Rang
 
 impl PageOrigins {
     /// Records a new handle. `keeps_pages` means that the kernel keeps the pages that it had before.
-    pub(super) fn opened(&mut self, keeps_pages: bool, writes: bool, appends: bool, uses_pages: bool) {
+    pub(super) fn opened(&mut self, keeps_pages: bool, writes: bool, appends: bool) {
         if !std::mem::replace(&mut self.is_opened, true) && keeps_pages {
             self.filled = WHOLE_FILE;
         }
-        self.readers += u32::from(!writes && uses_pages);
         self.writers += u32::from(writes);
         self.appenders += u32::from(appends);
     }
 
     /// Reverses [`Self::opened`].
-    pub(super) fn closed(&mut self, writes: bool, appends: bool, uses_pages: bool) {
-        self.readers -= u32::from(!writes && uses_pages);
+    pub(super) fn closed(&mut self, writes: bool, appends: bool) {
         self.writers -= u32::from(writes);
         self.appenders -= u32::from(appends);
         if self.writers == 0 {
@@ -153,21 +147,6 @@ impl PageOrigins {
     /// Records that a truncation begins or ends.
     pub(crate) fn truncates(&mut self, begins: bool) {
         *if begins { &mut self.truncations.0 } else { &mut self.truncations.1 } += 1;
-    }
-
-    /// Records that a write which extends the file past the pages begins or ends.
-    pub(super) fn grows(&mut self, begins: bool) {
-        self.growing_writes = if begins { self.growing_writes + 1 } else { self.growing_writes - 1 };
-    }
-
-    /// Returns whether the kernel must not learn the file's size yet, because it may still have the old last page.
-    pub(crate) fn is_growing(&self) -> bool {
-        self.growing_writes > 0 && (self.may_have(&WHOLE_FILE) || self.have_readers())
-    }
-
-    /// Returns whether the pages have readers, and exactly one write is extending the file past them.
-    pub(crate) fn grow_by_one_write(&self) -> bool {
-        self.have_readers() && self.growing_writes == 1
     }
 
     pub(crate) fn has_writer(&self) -> bool {
@@ -187,11 +166,6 @@ impl PageOrigins {
     /// Returns whether a READ has recently filled pages.
     pub(crate) fn are_read(&self) -> bool {
         self.read_at.is_some_and(|at| at.elapsed() < RECENT_READ)
-    }
-
-    /// Returns whether applications may read through the pages, even if the kernel has none at the moment.
-    pub(crate) fn have_readers(&self) -> bool {
-        self.readers > 0 || self.read_at.is_some()
     }
 
     /// Returns whether a READ may have brought back the bytes that a WRITE has replaced in the pages.
@@ -484,7 +458,7 @@ mod tests {
     /// Returns the record of a writer that has filled the first page from version 1, which contains `old`.
     fn filled() -> (PageOrigins, ExtentMap) {
         let (mut pages, mut extents) = (PageOrigins::default(), ExtentMap::default());
-        pages.opened(false, true, false, true);
+        pages.opened(false, true, false);
         extents.insert_all(DataVersion(1), &AllExtents::complete(vec![inline(0, b"old")]));
         pages.saw(DataVersion(1), 3, &mut extents);
         let mark = pages.begin_fill(&(0..PAGE));
@@ -572,7 +546,7 @@ mod tests {
             pages.lapsed(2 * number..2 * number + 1);
         }
         assert!(pages.is_large());
-        pages.closed(true, false, true);
+        pages.closed(true, false);
         assert!(pages.is_current(&WHOLE_FILE));
     }
 

@@ -4,11 +4,9 @@ import contextlib
 import fcntl
 import mmap
 import os
-from collections.abc import Iterable
 
 from calls import (
     LINE,
-    LINUX,
     opened,
     read,
     read_all,
@@ -29,23 +27,14 @@ def open_log(worker: Worker) -> contextlib.AbstractContextManager[int]:
     return opened(worker.path("log"), os.O_RDONLY | (os.O_DIRECT if worker.rank % 3 == 0 else 0))
 
 
-def follow(worker: Worker, file: int, offset: int, changers: Iterable[int]) -> bytes:
-    """Returns the whole lines from `offset` on. The views `changers` change the size of the log.
-
-    The page cache can show zeros at its end (docs/guarantees.md). The follower then reads that part again later.
-    """
-    is_cached = not fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DIRECT
-    if is_cached:
+def follow(file: int, offset: int) -> bytes:
+    """Returns the whole lines from `offset` on."""
+    if not fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DIRECT:
         data = os.pread(file, LONGEST, offset)
     else:
         with mmap.mmap(-1, LONGEST) as aligned:
             skipped = offset % mmap.PAGESIZE
             data = aligned[skipped : os.preadv(file, [aligned], offset - skipped)]
-    is_shared = any(view % len(worker.views) != worker.view for view in changers)
-    if b"\0" in data and is_cached and (is_shared or LINUX < (5, 12)):
-        reason = "beside another client's change of the size" if is_shared else "before Linux 5.12"
-        worker.tally.excused[f"zeros from the page cache {reason}"] += 1
-        data = data[: data.index(0)]
     require(b"\0" not in data, "zeros that nobody wrote", f"{data.count(0)} of {len(data)} bytes at {offset}")
     return data[: len(data) - len(data) % LINE]
 
@@ -83,7 +72,7 @@ def log_append(round: Round) -> None:
         with open_log(worker) as file:
             for _ in worker.watch():
                 with worker.operation():
-                    data += follow(worker, file, len(data), range(3))
+                    data += follow(file, len(data))
         require_records(data, 3, records, lines)
 
     round.run([writer] * 3, [follower] * 3)
@@ -124,7 +113,7 @@ def log_rotate(round: Round) -> None:
     def follower(worker: Worker) -> None:
         for _ in worker.watch():
             with worker.operation(), contextlib.suppress(FileNotFoundError), open_log(worker) as file:
-                follow(worker, file, 0, range(2))
+                follow(file, 0)
 
     round.run([writer] * 2, [rotator, follower, follower])
     for view in round.views:
@@ -160,7 +149,7 @@ def log_copytruncate(round: Round) -> None:
                 with worker.operation():
                     if rereads or os.fstat(file).st_size < offset:
                         offset = 0
-                    data = follow(worker, file, offset, [0, rotator])
+                    data = follow(file, offset)
                     require_lines(data, offset // LINE)
                     offset += len(data)
 

@@ -3,12 +3,10 @@
 import contextlib
 import ctypes
 import os
-import re
 from collections.abc import Iterator
 
 from tally import require
 
-LINUX = tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 RENAME_NOREPLACE = 1

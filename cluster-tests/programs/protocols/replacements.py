@@ -9,7 +9,6 @@ from collections.abc import Callable
 
 from calls import (
     LINE,
-    LINUX,
     RENAME_EXCHANGE,
     opened,
     read,
@@ -229,8 +228,6 @@ def rewrite_beside_readers(round: Round, removes: bool, fetch: Callable[[Worker]
                 data = fetch(worker)
                 if is_last:
                     require(version_of(data, lines) == saves, "a reader gets a replaced version")
-                elif b"\0" in data and worker.view != 0 and LINUX < (6, 6):
-                    worker.tally.excused["zeros beside another client's change of the size, before Linux 6.6"] += 1
                 else:
                     require_lines(data)
 

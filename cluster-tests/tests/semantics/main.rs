@@ -23,6 +23,7 @@ mod pages_and_changes;
 mod posix;
 mod protocols;
 mod ranges;
+mod readers;
 mod reading;
 mod snapshots;
 mod streaming_writers;

@@ -12,16 +12,6 @@ const TESTS: [&str; 4] = [
 const PROTOCOLS: [&str; 1] = ["protocols::programs_cooperate_on_two_mounts"];
 
 #[test]
-fn linux_5_10_as_root() {
-    pass_in_guest("5.10", 0, &TESTS);
-}
-
-#[test]
-fn linux_5_10_as_a_user() {
-    pass_in_guest("5.10", 1001, &TESTS);
-}
-
-#[test]
 fn linux_6_1_as_root() {
     pass_in_guest("6.1", 0, &TESTS);
 }
@@ -49,11 +39,6 @@ fn linux_7_1_3_shows_no_old_names() {
         "two_mounts::each_mount_sees_the_others_last_step",
     ];
     pass_in_guest("7.1.3", 0, &tests);
-}
-
-#[test]
-fn protocols_on_linux_5_10() {
-    pass_in_guest("5.10", 0, &PROTOCOLS);
 }
 
 #[test]

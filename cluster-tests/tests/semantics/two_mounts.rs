@@ -41,7 +41,7 @@ fn kernels_follow_each_step_in_time() {
 fn each_mount_sees_the_others_last_step_on_older_kernels() {
     let seed = Seed::new("two_mounts on older kernels");
     let cluster = DevCluster::shared();
-    for (usage, release) in ["5.4", "5.10", "5.15", "6.1", "6.5", "6.6"].into_iter().enumerate() {
+    for (usage, release) in ["5.15", "6.1", "6.5", "6.6"].into_iter().enumerate() {
         let mounts = [(); 2].map(|()| cluster.add_mount_as_linux(release));
         eprintln!("as Linux {release}:");
         take_turns(mounts.clone(), size(300, 1_500, 10_000) / 5, &mut seed.rng(usage as u64));

@@ -28,6 +28,7 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::caches::late_lookups::request_arrived;
+use super::caches::sizes::own_names::{DIRECTORY, DIRECTORY_TTL, directory_attr};
 use super::convert::{self, bytes, inode, kernel_write, mode_bits, new_node, time_change};
 use super::handlers::flags::sets_flags;
 use super::handover::adoption::may_be_done_already;
@@ -155,19 +156,21 @@ impl fuser::Filesystem for Guarded {
     guarded! {
         |adapter, call|
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry) needs Need::Nothing,
+            if adapter.kernel.sizes.own_names.has(parent, name)
+            => adapter.kernel.sizes.own_names.reply(parent, name, reply),
             if in_snapshot(parent) || is_reserved(name.as_encoded_bytes())
             => adapter.look_up_in_snapshots(call, parent, name, reply);
         forget(ino: INodeNo, lookups: u64) needs Need::Nothing,
             if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups),
             else adapter.forget(inode(ino), lookups);
         getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) needs Need::Nothing,
+            if ino == DIRECTORY => reply.attr(&DIRECTORY_TTL, &directory_attr()),
             if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
-            // The kernel passes a file handle for reads, but not for fstat(2).
-            else adapter.reply_attributes(call, ino, fh.is_some(), reply);
+            else adapter.reply_attributes(call, ino, fh, reply);
         statx(ino: INodeNo, _fh: Option<FileHandle>, _mask: StatxMask, reply: ReplyStatx) needs Need::Nothing,
             if !adapter.abilities.requests_birth => reply.error(Errno::ENOSYS),
             if in_snapshot(ino) => adapter.snapshot_attributes(call, ino, reply),
-            else adapter.reply_attributes(call, ino, false, reply);
+            else adapter.reply_attributes(call, ino, None, reply);
         setattr(ino: INodeNo, changes: SetAttr, fh: Option<FileHandle>, clear_suid_sgid: bool, reply: ReplyAttr)
             needs attributes(ino, changes.size, fh),
             if in_snapshot(ino) => reply.error(Errno::EROFS),
@@ -251,6 +254,7 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply),
             else {
                 adapter.serving.release(fh.0);
+                adapter.kernel.sizes.prune(inode(ino), false, || adapter.core().is_open(inode(ino)));
                 reply.ok()
             };
         fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) needs Need::Handle(fh.0),

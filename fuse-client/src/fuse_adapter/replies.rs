@@ -75,7 +75,7 @@ pub(crate) fn reply_cached(
     let name_ttl = kernel.lookup_name_ttl(moment, (parent, name), cached.attributes.as_ref(), thread, cached.name_ttl);
     match &cached.attributes {
         Some(attributes) => {
-            let attribute_ttl = kernel.attribute_ttl(attributes.inode, cached.attribute_ttl, since);
+            let attribute_ttl = kernel.attribute_ttl(attributes, cached.attribute_ttl, since);
             let attribute_ttl = kernel.lookup_ttl(attributes, attribute_ttl);
             kernel.lookup_sent((parent, name), attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(attributes), Generation(0));

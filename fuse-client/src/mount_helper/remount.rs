@@ -50,11 +50,6 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
             error => error.to_string(),
         })
     })?;
-    // The helper checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
-    let follows_symlinks = |entry: Option<Mount>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
-    if options.nosymfollow && mount_table::at(point).is_ok_and(follows_symlinks) {
-        return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));
-    }
     store()
 }
 

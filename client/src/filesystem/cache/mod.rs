@@ -218,12 +218,6 @@ impl MetadataCache {
     /// the caller must invalidate the attributes in the kernel.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.shared.files.get(inode) {
-            if file.lock().pages.is_growing() {
-                // The kernel would take the size from the reply even without a TTL. It discards a reply that follows an
-                // invalidation.
-                self.shared.kernel().invalidate_acls(inode);
-                return Duration::ZERO;
-            }
             let time = self.shared.leases.time();
             let inner = file.lock();
             // The attributes get no TTL while an unbuffered write is uncommitted, because the bytes of that write must
@@ -256,46 +250,9 @@ impl MetadataCache {
         if current { ttl } else { Duration::ZERO }
     }
 
-    /// Works like [`Self::attribute_ttl_of`] for the response that precedes a read through the pages, and records that
-    /// response. A new size of a file that another client is changing gets no TTL, so that the recall for the next
-    /// append needs no notification ([`Self::may_discard_size`]).
-    pub fn ttl_before_read(&self, shown: &Attributes) -> Duration {
-        let is_new = self.shared.files.get(shown.inode).is_some_and(|file| {
-            let sizes = &mut file.lock().read_sizes;
-            sizes.sent(shown.size);
-            sizes.may_await(Some(shown.size))
-        });
-        if is_new && self.was_just_recalled(shown.inode) { Duration::ZERO } else { self.attribute_ttl_of(shown) }
-    }
-
-    fn was_just_recalled(&self, inode: InodeId) -> bool {
-        self.recent_recalls.contains(inode, self.shared.leases.time().now)
-    }
-
-    /// Returns whether a change from `offset` on is a further append by another client, and a notification could make
-    /// the kernel discard the size after the previous one. Call this before the recall is recorded.
-    pub(super) fn may_discard_size(&self, inode: InodeId, offset: u64) -> bool {
-        let Some(file) = self.shared.files.get(inode).filter(|_| self.was_just_recalled(inode)) else { return false };
-        // A recall can overtake the response that brings its lease, together with a size that is still unknown here.
-        let leased = self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time));
-        let inner = file.lock();
-        offset >= inner.known.size()
-            && !inner.pages.has_writer()
-            && inner.read_sizes.may_await(leased.map(|attributes| attributes.size))
-    }
-
-    /// Ends a shared lease for an append without a notification, if the kernel has only pages. The append changes no
-    /// byte that they show, and the response that brings its size drops them. `has_prefix` means that a change of
-    /// those bytes will cause another recall. Returns false if the caller must invalidate the kernel's caches.
-    pub(super) fn leave_pages_to_reads(&self, inode: InodeId, cached: KernelCached, has_prefix: bool) -> bool {
-        let needs_notification = cached.attributes
-            || cached.acls
-            || self.pages.is_recalling(inode)
-            || (!has_prefix && self.pages.may_have_leased_pages(inode));
-        if !needs_notification && self.pages.may_have_pages(inode) {
-            self.pages.fills_unleased(inode);
-        }
-        !needs_notification
+    /// Returns whether another client has recently used a file, or could change it without a recall.
+    pub fn is_shared(&self, inode: InodeId) -> bool {
+        self.recent_recalls.contains(inode, self.shared.leases.time().now) || !self.pages.covers_pages(inode)
     }
 
     /// Returns two values for each directory entry in a range: the cached attributes, and the TTL for which the kernel
@@ -412,25 +369,13 @@ impl MetadataCache {
         }
     }
 
-    /// Lets the reads of a file get its size before the recall of a shared lease notifies the kernel. Beside a writer on
-    /// this mount, a read could be waiting for a write that waits for the recall.
-    pub(super) async fn let_reads_go_first(&self, inode: InodeId, cached: KernelCached) {
-        let is_only_read = self.shared.files.get(inode).is_some_and(|file| !file.lock().pages.has_writer());
-        if is_only_read && (cached.attributes || cached.acls || self.pages.may_have_pages(inode)) {
-            self.shared.kernel().await_sizes(inode).await;
-        }
-    }
-
     /// Invalidates what the kernel has cached of an inode whose lease is being recalled.
     pub(super) async fn invalidate_kernel(&self, inode: InodeId, cached: KernelCached, exclusive: bool) {
         if cached.names {
             self.shared.kernel().invalidate_names(inode).await;
         }
-        // A needless notification does harm. A read may be waiting for the file's size, and the kernel would discard the
-        // reply and use its old size.
-        let open = self.shared.files.get(inode).filter(|file| file.is_open());
-        open.iter().for_each(|file| file.lock().read_sizes.notified());
-        if exclusive || (open.is_some() && self.pages.may_have_pages(inode)) {
+        let is_open = || self.shared.files.get(inode).is_some_and(|file| file.is_open());
+        if exclusive || (is_open() && self.pages.may_have_pages(inode)) {
             self.pages.recall_pages(inode, exclusive).await;
         } else {
             self.invalidate_attributes(inode, cached).await;

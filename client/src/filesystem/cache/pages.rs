@@ -68,8 +68,6 @@ enum PageRecall {
 struct Unleased {
     /// The number of the request that filled the most recent of these pages.
     newest: u64,
-    /// Whether a reply has told the kernel to drop the pages. The kernel may have discarded that reply.
-    is_notified: bool,
     /// The time since which the pages may be stale without any attempt to drop them. This is `None` if they were read
     /// under a lease after all, or if the file is closed.
     stale_since: Option<Instant>,
@@ -169,7 +167,7 @@ fn note_dropped(returned: &ReturnedPages, file: &FileState, range: &Range<u64>, 
 impl PageCache {
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.
-    fn covers_pages(&self, inode: InodeId) -> bool {
+    pub(super) fn covers_pages(&self, inode: InodeId) -> bool {
         let Shared { leases, files, .. } = &*self.shared;
         leases.read_cached(|cache, time| cache.leased_version(inode, time)).is_some()
             || files.get(inode).is_some_and(|file| file.lock().exclusive_lease.covers_pages(&leases.time()))
@@ -210,9 +208,9 @@ impl PageCache {
     }
 
     /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
-    /// GETATTR before it serves data from those pages, and the reply to that GETATTR makes the kernel drop the pages.
+    /// GETATTR before a read from those pages, which [drops them](Self::drop_unleased).
     /// Until the pages are dropped, the file's attributes get no TTL.
-    pub(crate) fn fills_unleased(&self, inode: InodeId) {
+    pub fn fills_unleased(&self, inode: InodeId) {
         self.record_unleased(inode, Some(Instant::now()));
     }
 
@@ -220,7 +218,7 @@ impl PageCache {
         let newest = self.fills.fetch_add(1, Ordering::Relaxed);
         let mut unleased = self.unleased.lock();
         let stale_since = unleased.get(&inode).and_then(|pages| pages.stale_since).or(stale_since);
-        unleased.insert(inode, Unleased { newest, is_notified: false, stale_since });
+        unleased.insert(inode, Unleased { newest, stale_since });
     }
 
     /// Records that a read which asked for bytes up to `end` is about to return data of this version. A read that began
@@ -444,34 +442,26 @@ impl PageCache {
     }
 
     /// Returns whether the kernel may have pages of a file that no lease covers.
-    pub(crate) fn has_unleased_pages(&self, inode: InodeId) -> bool {
+    pub fn has_unleased_pages(&self, inode: InodeId) -> bool {
         self.unleased.lock().contains_key(&inode)
     }
 
-    /// Returns whether a reply must make the kernel drop pages that no lease covers. This is called just before the
-    /// client replies to the GETATTR that precedes a cached read.
-    pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
-        let mut unleased = self.unleased.lock();
-        let Some(pages) = unleased.get_mut(&inode) else { return false };
-        pages.stale_since = pages.stale_since.map(|_| Instant::now());
-        // While an invalidation is unfinished, a read that drops the pages may be blocked on the same page. Further
-        // reads must not overtake it, so every reply tells the kernel to drop the pages. During a write that extends the
-        // file, the kernel discards every reply.
-        let is_busy = self.invalidations.has_any(inode) || self.writes.has_any(inode) || self.has_delayed_write(inode);
-        if !is_busy && std::mem::replace(&mut pages.is_notified, true) {
-            // This is the second reply that tells the kernel to drop the pages. The kernel discards at most one of the
-            // two replies, so the pages are certain to be dropped and the record can be removed.
-            unleased.remove(&inode);
+    /// Drops the pages that no lease covers, before a read uses them. This waits for as long as a page is locked.
+    #[boxed]
+    pub async fn drop_unleased(&self, inode: InodeId) {
+        let Some((wanted, file)) = self.newest_unleased(inode).zip(self.shared.files.get(inode)) else { return };
+        let mut first_left = file.unleased_from.lock().await;
+        if let Some(newest) = self.newest_unleased(inode).filter(|_| *first_left <= wanted) {
+            let dropped = self.when_dropped(inode);
+            self.shared.kernel().invalidate_pages(inode).await;
+            dropped();
+            *first_left = newest + 1;
+            self.dropped_unleased(inode, newest);
         }
-        true
     }
 
     /// At the end of a WRITE, makes the kernel drop the pages that no lease covers. Otherwise applications could read
     /// those pages through memory mappings, and the client would not notice such reads.
-    ///
-    /// The invalidation starts before the reply to the WRITE. If the invalidation started later, it could make the
-    /// kernel discard the reply to the application's next call. If another client has changed the file's length, the
-    /// discarded reply may be the one that first reports the new length.
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of
@@ -555,12 +545,12 @@ impl PageCache {
 
     /// Drops the pages in the range of a write that has bypassed them, before the write is acknowledged. Not every
     /// version of Linux does that, and a concurrent read may have filled them again. `is_recurring` means that more such
-    /// writes are likely. Returns whether the pages are gone.
-    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>, is_recurring: bool) -> bool {
+    /// writes are likely.
+    pub(crate) async fn written_past_pages(&self, file: &FileState, written: Range<u64>, is_recurring: bool) {
         let (range, mark) = {
             let pages = &file.lock().pages;
             if !pages.may_have(&written) {
-                return true;
+                return;
             }
             // Later writes then need no invalidation.
             let drops_all = is_recurring && !pages.are_read() && written.end < u64::MAX;
@@ -569,24 +559,12 @@ impl PageCache {
         let (kernel, length) = (self.shared.kernel(), if range.end == u64::MAX { 0 } else { range.end - range.start });
         let invalidation = kernel.invalidate_range(file.inode, range.start, length);
         if tokio::time::timeout(INVALIDATION_TIMEOUT, invalidation).await == Ok(true) {
-            note_dropped(&self.shared.returned_pages, file, &range, mark);
-            return true;
+            return note_dropped(&self.shared.returned_pages, file, &range, mark);
         }
         KernelWait::WrittenPages.timed_out(Some(file.inode));
         // The pages could not be dropped now, so they are dropped before the kernel serves them to an application.
         file.lock().races.overtake(&written);
         file.lock().pages.lapsed(written);
         self.fills_unleased(file.inode);
-        false
-    }
-
-    /// Tells the kernel the size that a write past the pages produces, if the pages have readers. The old last page
-    /// must be gone, so this does nothing while another such write is in progress.
-    pub(crate) async fn extended_past_pages(&self, file: &FileState, size: u64) {
-        let kernel = self.shared.kernel();
-        let is_needed = file.lock().pages.grow_by_one_write();
-        if is_needed && tokio::time::timeout(INVALIDATION_TIMEOUT, kernel.raise_size(file.inode, size)).await.is_err() {
-            KernelWait::WrittenPages.timed_out(Some(file.inode));
-        }
     }
 }

@@ -101,8 +101,6 @@ impl Recalls {
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
         let now = self.shared.leases.time().now;
-        let may_discard_size =
-            !exclusive && matches!(scope, RecallScope::DataFrom(offset) if self.cache.may_discard_size(inode, offset));
         self.cache.recent_recalls().note(inode, now);
         if let (RecallScope::Entries(names), false) = (&scope, exclusive)
             && self.keep_other_entries(inode, names, now).await
@@ -124,15 +122,9 @@ impl Recalls {
         let delegations = lease.as_ref().map(|lease| self.announce(inode, lease));
         self.delegations.mark_seen(inode);
         self.cache.mark_capability_stale(inode);
-        let is_left_to_reads =
-            may_discard_size && !same_data && self.cache.leave_pages_to_reads(inode, invalidation.cached, keeps_part);
-        if !exclusive && !is_left_to_reads {
-            self.cache.let_reads_go_first(inode, invalidation.cached).await;
-        }
         // Linux would drop the pages of a prefix as soon as it saw the new attributes.
         match keeps_part && same_data {
             true => self.cache.invalidate_attributes(inode, invalidation.cached).await,
-            false if is_left_to_reads => {}
             false => self.cache.invalidate_kernel(inode, invalidation.cached, exclusive).await,
         }
         drop(invalidation);

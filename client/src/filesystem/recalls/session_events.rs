@@ -129,9 +129,6 @@ impl Recalls {
             // The kernel's pages stay valid if the client holds the exclusive lease, or has reclaimed a lease on the
             // same data version. The data then cannot change until this client has acknowledged a recall.
             let is_unchanged = exclusive || (leased.is_some() && leased == before);
-            // The pages are invalidated only if necessary, because an invalidation can do harm. A read may have been
-            // waiting for the file's size during the leader election. An invalidation would make the kernel discard the
-            // reply with that size, and end the read at the old size.
             if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
                 changed.push(file.inode);
             }

@@ -218,7 +218,7 @@ async fn the_client_continues_after_a_refusal() {
     stored(&other, "file", b"theirs").await;
     old.filesystem.go_on();
     old.filesystem.go_on();
-    assert!(old.filesystem.cache.pages().answer_drops_pages(inode), "no lease has covered the pages");
+    assert!(old.filesystem.cache.pages().has_unleased_pages(inode), "no lease has covered the pages");
     assert_eq!(read(&old.filesystem, handle).await, b"theirs");
     write(&old.filesystem, handle, 0, b"OURS").await;
     assert_eq!(read(&other, open(&other, inode).await).await, b"OURSrs", "it handles recalls again");
@@ -283,7 +283,7 @@ async fn only_pages_of_the_current_version_are_kept() {
     changing.await.expect("no panic");
     let is_dropped = |inode| kernel.pages.lock().contains(&inode);
     assert_eq!([written, leased, changed, unleased].map(is_dropped), [false, false, true, true]);
-    assert!(!new.cache.pages().answer_drops_pages(written) && !new.cache.pages().answer_drops_pages(leased));
+    assert!(!new.cache.pages().has_unleased_pages(written) && !new.cache.pages().has_unleased_pages(leased));
     assert_eq!(read(&new, mapped).await, b"new");
     for (inode, handle) in [(written, handle), (changed, mapped)] {
         let writeback = slow_write(&new, mapped_write(inode, handle), Bytes::from_static(b"map")).await;
@@ -301,7 +301,7 @@ async fn pages_are_dropped_if_the_leases_expired_before_the_successor_started() 
     let (kernel, begun) = (Arc::new(RecordingKernel::default()), Instant::now());
     let new = old.resume(&record, kernel.clone(), &SnapshotTree::default()).await.expect("a session");
     assert!(begun.elapsed() < SECOND / 4, "applications do not wait for the next lease epoch");
-    assert!(kernel.pages.lock().contains(&inode) && new.filesystem.cache.pages().answer_drops_pages(inode));
+    assert!(kernel.pages.lock().contains(&inode) && new.filesystem.cache.pages().has_unleased_pages(inode));
     assert_eq!(read(&new.filesystem, handle).await, b"new");
     until("the successor has leases", || new.leases.read().shared_valid()).await;
 }

@@ -84,7 +84,7 @@ async fn an_open_file_keeps_its_pages_until_its_data_changes() {
         served.call(what).await;
         // A page fault follows the recall.
         served.server.cache.pages().reads_into_pages(served.model);
-        assert!(!served.dropped() && !served.server.cache.pages().answer_drops_pages(served.model), "{what}");
+        assert!(!served.dropped() && !served.server.cache.pages().has_unleased_pages(served.model), "{what}");
         if what == "unlink" {
             assert_eq!(read(&served.server, served.handle).await, b"weights");
             continue;
@@ -161,7 +161,7 @@ async fn the_pages_outlast_an_idle_exclusive_lease_until_another_client_writes()
         let queries = cluster.queries();
         sleep(5 * SECOND).await;
         assert_eq!((cluster.exclusive_holder(*model), cluster.queries()), (None, queries));
-        assert!(!served.dropped() && !server.cache.pages().answer_drops_pages(*model));
+        assert!(!served.dropped() && !server.cache.pages().has_unleased_pages(*model));
         assert_eq!(served.pages_of_new_handle().await, KernelPages::Keep);
 
         let theirs = other.handles.open(caller(), *model, read_write()).await.expect("open");

@@ -234,19 +234,12 @@ async fn a_page_that_is_filled_again_during_a_direct_write_may_get_its_old_bytes
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_drops_the_last_page_however_old_it_is_and_hides_its_size_until_then() {
+async fn an_append_drops_the_last_page_however_old_it_is() {
     let mapped = Mapped::new(8).await;
     let handle = mapped.client.handles.open(caller(), mapped.inode, append()).await.expect("open");
     let appends = KernelWrite { handle, append: true, ..mapped.past_pages(8) };
     sleep(200 * SECOND).await;
-    let locked = mapped.kernel.locked_page.lock().await;
-    tokio::join!(mapped.write(appends, "one"), async {
-        until("the invalidation", || !mapped.kernel.ranges.lock().is_empty()).await;
-        assert!(mapped.client.is_growing(mapped.inode));
-        assert!(tokio::time::timeout(SECOND / 10, mapped.client.until_grown(mapped.inode)).await.is_err());
-        drop(locked);
-        mapped.client.until_grown(mapped.inode).await;
-    });
+    mapped.write(appends, "one").await;
     mapped.write(appends, "two").await;
     assert_eq!(*mapped.kernel.ranges.lock(), [(8, 0)], "the second append has found no page");
     mapped.fault().await;
@@ -444,8 +437,9 @@ async fn only_a_write_that_follows_a_read_of_the_pages_can_have_raced() {
     // The shared lease does not take over such pages.
     mapped.client.handles.open(caller(), mapped.inode, read_only()).await.expect("open");
     let pages = mapped.client.cache.pages();
-    assert_eq!([(); 3].map(|()| pages.answer_drops_pages(mapped.inode)).last(), Some(&false));
+    pages.drop_unleased(mapped.inode).await;
+    assert!(!pages.has_unleased_pages(mapped.inode));
     mapped.client.handles.release(mapped.handle);
     sleep(5 * SECOND).await;
-    assert!(pages.answer_drops_pages(mapped.inode) && !mapped.client.may_have_raced_pages(mapped.inode));
+    assert!(pages.has_unleased_pages(mapped.inode) && !mapped.client.may_have_raced_pages(mapped.inode));
 }

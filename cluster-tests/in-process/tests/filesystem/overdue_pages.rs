@@ -16,7 +16,7 @@ async fn fill_pages(reader: &Arc<Filesystem>, inode: InodeId, handle: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
+async fn pages_without_a_lease_are_overdue_after_a_second() {
     let (cluster, writer, reader) = two_mounts().await;
     let kernel = Arc::new(RecordingKernel::default());
     reader.set_kernel(kernel.clone());
@@ -32,19 +32,15 @@ async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
     });
     kernel.pages.lock().clear();
 
-    for _ in 0..2 {
-        sleep(SECOND * 9 / 10).await;
-        assert_eq!(reader.cache.pages().overdue(), []);
-        reader.cache.pages().drop_overdue(inode).await;
-        assert!(kernel.pages.lock().is_empty());
-        reader.cache.pages().reads_into_pages(inode);
-        assert!(reader.cache.pages().answer_drops_pages(inode));
-    }
-    sleep(SECOND).await;
+    sleep(SECOND * 9 / 10).await;
+    assert_eq!(reader.cache.pages().overdue(), []);
+    reader.cache.pages().drop_overdue(inode).await;
+    assert!(kernel.pages.lock().is_empty());
+    sleep(SECOND / 10).await;
     assert_eq!(reader.cache.pages().overdue(), [inode]);
     reader.cache.pages().drop_overdue(inode).await;
     assert_eq!(*kernel.pages.lock(), [inode]);
-    assert!(!reader.cache.pages().answer_drops_pages(inode));
+    assert!(!reader.cache.pages().has_unleased_pages(inode));
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,5 +54,5 @@ async fn a_read_that_obtains_a_lease_leaves_no_overdue_pages() {
     fill_pages(&reader, inode, handle).await;
     sleep(2 * SECOND).await;
     assert_eq!(reader.cache.pages().overdue(), []);
-    assert!(reader.cache.pages().answer_drops_pages(inode), "the read began without a lease");
+    assert!(reader.cache.pages().has_unleased_pages(inode), "the read began without a lease");
 }

@@ -80,12 +80,6 @@ impl Shared {
         self.reader.reader.read_pages(REQUEST, &handle, offset, 4096).await.expect("read");
     }
 
-    /// Answers the request for attributes that precedes a read. Returns whether the response has a TTL.
-    fn begin_cached_read(&self) -> bool {
-        let attributes = self.reader.cache.try_attributes(self.inode).expect("a lease");
-        !self.reader.cache.ttl_before_read(&attributes).is_zero()
-    }
-
     /// Returns the number of recalls that have dropped the reader's pages since the last call.
     fn drops(&self) -> usize {
         std::mem::take(&mut *self.kernel.pages.lock()).len()
@@ -105,49 +99,6 @@ async fn appends_cost_a_reader_of_old_bytes_one_recall_and_no_query() {
     }
     assert_eq!(shared.drops(), 1);
     assert!(shared.assert_current(SIZE - 1, SIZE + 1).await > 0);
-}
-
-/// A notification would make Linux discard the response, and end the read at the size before the previous append.
-#[tokio::test(start_paused = true)]
-async fn an_append_notifies_the_kernel_only_after_a_read_has_applied_the_size() {
-    for (reads, notifies) in [(0, true), (1, false), (3, true)] {
-        let shared = Shared::new().await;
-        let ttls = Vec::from_iter((0..reads).map(|_| shared.begin_cached_read()));
-        assert!(ttls.first() != Some(&true), "a new size has no TTL");
-        shared.kernel.acls.lock().clear();
-        shared.append().await;
-        assert_eq!((shared.drops(), shared.kernel.acls.lock().len()), (usize::from(notifies), 0), "{reads}");
-        if !notifies {
-            assert!(shared.reader.cache.pages().answer_drops_pages(shared.inode), "the last page is outdated");
-            write(&shared.writer, shared.writing, 0, &[2]).await;
-            assert_eq!(shared.drops(), 1, "the pages are still recalled");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_overwrite_or_a_ttl_needs_a_notification_even_beside_a_read() {
-    for (offset, has_ttl, drops) in [(SIZE - 1, false, 1), (SIZE, false, 0), (SIZE, true, 1)] {
-        let shared = Shared::new().await;
-        shared.begin_cached_read();
-        if has_ttl {
-            shared.reader.cache.attribute_ttl(shared.inode);
-        }
-        write(&shared.writer, shared.writing, offset, &[2]).await;
-        assert_eq!(shared.drops(), drops, "{offset}, {has_ttl}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_new_size_has_a_ttl_if_no_other_client_is_changing_the_file() {
-    let shared = Shared::new().await;
-    sleep(4 * SECOND).await;
-    shared.reader.reader.attributes(REQUEST, shared.inode).await.expect("stat");
-    // Two responses remove any record of pages without a lease.
-    for _ in 0..2 {
-        shared.reader.cache.pages().answer_drops_pages(shared.inode);
-    }
-    assert!(shared.begin_cached_read());
 }
 
 #[tokio::test(start_paused = true)]

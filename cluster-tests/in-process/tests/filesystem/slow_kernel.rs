@@ -33,12 +33,11 @@ struct SlowKernel {
     delay: Duration,
     /// The inodes whose attributes were invalidated without their pages.
     attributes: Mutex<Vec<InodeId>>,
-    raised_sizes: Mutex<Vec<u64>>,
 }
 
 impl SlowKernel {
     fn of(filesystem: &Filesystem, delay: Duration) -> Arc<Self> {
-        let kernel = Arc::new(Self { delay, attributes: Mutex::default(), raised_sizes: Mutex::default() });
+        let kernel = Arc::new(Self { delay, attributes: Mutex::default() });
         filesystem.set_kernel(kernel.clone());
         kernel
     }
@@ -57,10 +56,6 @@ impl KernelCaches for SlowKernel {
     async fn invalidate_range(&self, inode: InodeId, _offset: u64, _length: u64) -> bool {
         self.invalidate_pages(inode).await;
         true
-    }
-    async fn raise_size(&self, _inode: InodeId, size: u64) {
-        self.raised_sizes.lock().push(size);
-        sleep(self.delay).await;
     }
     async fn begin_to_invalidate_pages(&self, _inode: InodeId, _gone: Box<dyn FnOnce() + Send>) {}
     async fn knows(&self, _inode: InodeId) -> bool {
@@ -119,7 +114,7 @@ async fn exclusive_recall(delay: Duration) -> (u128, bool) {
     let took = milliseconds_of(stat).await;
     assert_eq!(cluster.contents(inode), b"buffered");
     sync(&holder, handle).await.expect("nothing was lost");
-    let is_unleased = holder.cache.pages().answer_drops_pages(inode);
+    let is_unleased = holder.cache.pages().has_unleased_pages(inode);
     assert_eq!(kernel.attributes.lock().contains(&inode), is_unleased, "a read must first ask for the attributes");
     (took, is_unleased)
 }
@@ -144,7 +139,7 @@ async fn shared_recall(delay: Duration) -> (u128, bool) {
     let took = milliseconds_of(truncate(&other, inode, 1)).await;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(reader.leases.read().generation, epoch, "the reader keeps its other leases");
-    (took, reader.filesystem.cache.pages().answer_drops_pages(inode))
+    (took, reader.filesystem.cache.pages().has_unleased_pages(inode))
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,17 +151,18 @@ async fn a_shared_recall_stops_waiting_for_the_kernel_before_the_leases_expire()
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_read_drops_the_pages_until_the_invalidation_has_finished() {
+async fn reads_wait_until_the_pages_that_a_recall_has_left_are_gone() {
     let (_cluster, holder, other) = two_mounts().await;
     let (inode, _handle) = create(&holder, "file").await;
     SlowKernel::of(&holder, Duration::from_secs(5));
     chmod(&other, inode, 0o600).await;
     sleep(Duration::from_secs(1)).await;
     holder.reader.attributes(RequestId::random(), inode).await.expect("stat");
-    assert_eq!([(); 4].map(|()| holder.cache.pages().answer_drops_pages(inode)), [true; 4]);
     assert_eq!(holder.cache.attribute_ttl(inode), Duration::ZERO);
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!([(); 3].map(|()| holder.cache.pages().answer_drops_pages(inode)), [true, true, false]);
+    let reads = join_all([(); 4].map(|()| milliseconds_of(holder.cache.pages().drop_unleased(inode))));
+    assert_eq!(reads.await, [5000; 4], "they share one invalidation");
+    assert!(!holder.cache.pages().has_unleased_pages(inode));
+    holder.reader.attributes(RequestId::random(), inode).await.expect("stat");
     assert!(holder.cache.attribute_ttl(inode) > Duration::ZERO);
 }
 
@@ -191,7 +187,7 @@ async fn a_new_epoch_has_one_time_limit_for_all_files() {
     until("a new epoch", || reader.leases.read().generation != epoch).await;
     let took = milliseconds_of(until("valid leases", || reader.leases.read().shared_valid())).await;
     assert!(took < 1000, "{took} ms");
-    assert!(files.iter().all(|(inode, _)| reader.filesystem.cache.pages().answer_drops_pages(*inode)));
+    assert!(files.iter().all(|(inode, _)| reader.filesystem.cache.pages().has_unleased_pages(*inode)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -263,36 +259,4 @@ async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
     sync(&client, number).await.expect_err("fsync");
     sync(&client, number).await.expect("the failure has been reported");
     client.writeback.flush(RequestId::random(), &handle).await.expect("close");
-}
-
-/// Returns the sizes that the kernel is told of while concurrent writes of two bytes bypass the pages of eight bytes.
-/// Each write has an offset, and says whether it is synchronous with `O_DIRECT`.
-async fn raised_sizes(has_reader: bool, delay: Duration, writes: &[(u64, bool)]) -> Vec<u64> {
-    let (_cluster, filesystem) = one_mount().await;
-    let (inode, handle) = create_written(&filesystem, "file", b"buffered").await;
-    let reader = filesystem.handles.open(caller(), inode, read_only()).await.expect("open");
-    if !has_reader {
-        filesystem.handles.release(reader);
-    }
-    let kernel = SlowKernel::of(&filesystem, delay);
-    let write = async |&(offset, direct): &(u64, bool)| {
-        let write = KernelWrite { offset, past_pages: true, stores_mapping: false, ..mapped_write(inode, handle) };
-        let write = KernelWrite { direct, synchronous: direct, ..write };
-        super::handover_support::kernel_write(&filesystem, write, b"..").await.expect("write");
-    };
-    assert!(milliseconds_of(async { drop(join_all(writes.iter().map(write)).await) }).await < 2100);
-    std::mem::take(&mut *kernel.raised_sizes.lock())
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_kernel_learns_a_size_early_only_for_readers_and_only_if_all_bytes_are_written() {
-    let moment = Duration::from_millis(10);
-    assert_eq!(raised_sizes(true, moment, &[(8, false)]).await, [10]);
-    assert_eq!(raised_sizes(true, moment, &[(7, false)]).await, [9]);
-    assert_eq!(raised_sizes(false, moment, &[(8, false)]).await, [0; 0], "no reader");
-    assert_eq!(raised_sizes(true, moment, &[(6, false)]).await, [0; 0], "no growth");
-    assert_eq!(raised_sizes(true, moment, &[(9, false)]).await, [0; 0], "a hole");
-    assert_eq!(raised_sizes(true, moment, &[(8, true)]).await, [0; 0], "a sync may fail");
-    assert!(raised_sizes(true, moment, &[(8, false), (10, false)]).await.len() < 2, "one part is unfinished");
-    raised_sizes(true, NEVER, &[(8, false)]).await;
 }

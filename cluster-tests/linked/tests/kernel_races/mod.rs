@@ -305,43 +305,15 @@ fn read_beside_a_late_stat() -> u8 {
     seen
 }
 
-/// A reader that has slept on a page does not check whether the page was dropped before it got the processor again. The
-/// server cannot know that such a reader exists, and has done all that it can: it has dropped the page before the append.
-#[test]
-fn a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12() {
-    take_a_processor();
-    // The first round pages this program in, and the reader can run while that waits for a disk.
-    read_across_an_append();
-    let seen = read_across_an_append();
-    schedule(libc::SCHED_OTHER, 0);
-    assert_eq!(seen.contains(&0), !is_at_least(5, 12), "{seen:?}");
-}
-
-fn read_across_an_append() -> Vec<u8> {
-    let mount = Mount::new(OLD, HOUR, CACHED);
-    let reading = mount.start("read", |file| {
-        schedule(libc::SCHED_OTHER, 0);
-        read(file)
-    });
-    std::thread::sleep(Duration::from_millis(300));
-    let reader = reading.respond();
-    mount.invalidate_pages();
-    mount.file().write_all_at(&[BYTE; 50], OLD).unwrap();
-    let seen = reader.join().unwrap();
-    assert_eq!(read(mount.file()), [BYTE; OLD as usize + 50]);
-    seen
-}
-
 mod old_kernels {
     #[test]
     fn the_limits_of_each_version_are_as_documented() {
         let tests = [
-            "kernel_races::a_reader_that_wakes_after_an_append_sees_zeros_before_linux_5_12",
             "kernel_races::a_stat_that_wakes_after_an_append_zeroes_the_appended_bytes",
             "kernel_races::munmap_waits_for_its_pages_only_from_linux_6_16",
             "kernel_races::size_goes_back_during_a_write_unless_the_server_invalidates_it",
         ];
-        for kernel in ["5.10", "6.1", "6.12"] {
+        for kernel in ["6.1", "6.12"] {
             super::pass_in_guest(kernel, 0, &tests);
         }
     }

@@ -111,12 +111,7 @@ impl Drop for Mount {
 impl<T> Pending<T> {
     /// Sends the response and waits for the call to return.
     pub(crate) fn finish(self) -> T {
-        self.respond().join().unwrap()
-    }
-
-    /// Sends the response, and returns the calling thread.
-    pub(crate) fn respond(self) -> JoinHandle<T> {
         drop(self.release);
-        self.caller
+        self.caller.join().unwrap()
     }
 }

@@ -15,7 +15,8 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::support::{
-    BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, lock, sync,
+    BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, await_local_names,
+    lock, sync,
 };
 
 const SECOND: &[u8] = b"written by the second client";
@@ -105,10 +106,8 @@ fn a_conflicting_write_is_kept_aside_and_reported_after_an_expiry() {
 #[test]
 fn a_conflicting_create_is_kept_aside_and_reported() {
     let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts(LONG_SESSIONS));
-    // The first directory makes the client reserve inode numbers.
-    fs::create_dir(cluster.mount(1).join("first")).expect("mkdir");
+    await_local_names(&cluster);
     let (here, there) = (cluster.mount(1).join("work"), cluster.add_mount().join("work"));
-    // The client changes a directory that it has created without asking the leader.
     fs::create_dir(&here).and_then(|()| sync(&here)).expect("mkdir");
 
     for name in ["earlier", "disputed", "later"] {

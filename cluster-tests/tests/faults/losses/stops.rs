@@ -10,7 +10,7 @@ use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, program, wait
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 
-use super::support::{BOUND, SHORT_SESSIONS, sync};
+use super::support::{BOUND, SHORT_SESSIONS, await_local_names, sync};
 
 const USER: u32 = 65534;
 
@@ -65,7 +65,7 @@ fn a_stopped_user_finds_the_program_and_the_removed_lock_file() {
 fn the_loser_of_a_mkdir_changes_nothing_until_it_has_synced_the_directory() {
     let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts(SHORT_SESSIONS));
     let (here, there) = (cluster.mount(1), cluster.add_mount());
-    // The client changes a directory that it has created without asking the leader.
+    await_local_names(&cluster);
     ["locks", "data"].iter().for_each(|name| fs::create_dir(here.join(name)).expect("mkdir"));
     let mut data = open(&here.join("data/file"));
     sync(&here).expect("fsync");

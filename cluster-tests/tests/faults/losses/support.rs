@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::open;
+use cairn_cluster_tests::harness::{DevCluster, open, wait_until};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -25,6 +25,19 @@ pub(super) const BEYOND_SESSION: Duration = Duration::from_secs(8);
 
 pub(super) fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+/// Waits until the first client has reserved inode numbers. It then changes the directories that it has created without
+/// asking the leader.
+pub(super) fn await_local_names(cluster: &DevCluster) {
+    let (entries, mut attempts) = (|| cluster.counter("meta1", "cairn_raft_entries_total", ""), 0..);
+    wait_until("a mkdir needs no Raft entry", BOUND, || {
+        let probe = cluster.mount(1).join(format!("probe{}", attempts.next().expect("a number")));
+        fs::create_dir(&probe).and_then(|()| sync(&probe)).expect("mkdir");
+        let before = entries();
+        fs::create_dir(probe.join("inner")).expect("mkdir");
+        entries() == before
+    });
 }
 
 /// Creates a file and locks it. The file and its name are stored.

@@ -128,7 +128,7 @@ fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
 #[test]
 fn the_oldest_kernel_supports_planned_handovers() {
     let cluster = small_cluster();
-    let mut client = Client::as_linux(&cluster, Some("5.4"), &["--supervise"]);
+    let mut client = Client::as_linux(&cluster, Some("5.15"), &["--supervise"]);
     keeps_everything(&cluster, &mut client, Client::reload);
     unmount(&client.point, UnmountFlags::empty()).expect("umount");
     assert_eq!(client.exit_status(), Some(0), "the supervisor exits with its last client");

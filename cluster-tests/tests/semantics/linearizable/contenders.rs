@@ -130,7 +130,7 @@ fn mount_without_tracing(cluster: &DevCluster) -> OwnMount {
 fn contending_renames_take_effect_one_after_the_other() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let untraced = mount_without_tracing(&cluster);
-    let mounts = [cluster.mount(1), cluster.add_mount_as_linux("5.4"), untraced.point().to_owned()];
+    let mounts = [cluster.mount(1), cluster.add_mount_as_linux("5.15"), untraced.point().to_owned()];
     let mut cases = Cases::from_environment();
     for queue in QUEUES {
         cases.run_one(queue.0, &mounts[0], |_| one_worker_claims_each_task(&mounts, queue));

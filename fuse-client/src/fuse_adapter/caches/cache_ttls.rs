@@ -46,7 +46,7 @@ impl CacheTtls {
     /// Returns the TTL for attributes that are about to be sent.
     pub(crate) fn attributes(&self, shown: &Attributes) -> Duration {
         let since = Instant::now();
-        self.kernel.attribute_ttl(shown.inode, self.core().cache.attribute_ttl_of(shown), since)
+        self.kernel.attribute_ttl(shown, self.core().cache.attribute_ttl_of(shown), since)
     }
 
     /// Ensures that the kernel does not cache an ACL that no lease covers. Must be called before an ACL is sent to the

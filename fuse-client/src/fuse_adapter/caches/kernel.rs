@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
@@ -23,14 +23,12 @@ use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
 use super::found_names::{FoundNames, Lookup, Rival};
 use super::late_lookups::{PageLocks, Step};
-use super::late_sizes::LateSizes;
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
-use super::overdue_pages::OverduePages;
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up, walk_through};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
-use super::truncations::Truncations;
+use super::sizes::{Settler, Size, Sizes};
 use crate::fuse_adapter::callers::kernel_stack::{KernelStacks, Purpose};
 use crate::fuse_adapter::callers::openers;
 use crate::fuse_adapter::locking::background_requests::BackgroundRequests;
@@ -38,6 +36,7 @@ use crate::fuse_adapter::mounting::abilities::Agreement;
 use crate::fuse_adapter::traffic::rate_limits::{Exemption, RateLimits, Resource};
 use cairn_client::kernel::kernel_caches::{KernelCaches, Opener};
 use cairn_client::kernel::kernel_timeouts::KernelWait;
+use cairn_client::lifecycle::serving::Serving;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
 pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(1);
@@ -63,18 +62,14 @@ pub(crate) struct Kernel {
     /// The directory entries that the kernel may have cached. This field is unset if the kernel must not cache entries.
     names: OnceLock<Arc<NameTtls>>,
     /// The mount point, which is unset until the file system is mounted.
-    mount_point: OnceLock<PathBuf>,
+    mount_point: OnceLock<Arc<Path>>,
     /// The device number of the mount, if it is known.
     pub(crate) device: OnceLock<String>,
     pub(crate) directories: DirectoryDentries,
     pub(crate) moved: MovedDirectories,
     pub(crate) found: FoundNames,
-    pub(crate) truncations: Truncations,
-    pub(crate) late_sizes: LateSizes,
-    /// The writes through the page cache that extend their files.
-    pub(crate) extensions: LateSizes,
+    pub(crate) sizes: Sizes,
     pub(crate) page_locks: PageLocks,
-    pub(crate) overdue_pages: OverduePages,
     pub(crate) recent_replies: RecentReplies,
     pub(crate) releases: Arc<BackgroundRequests>,
     /// The rate limits, if the mount has any.
@@ -101,7 +96,7 @@ impl Kernel {
 
     /// Sets the notifier. Once the notifier is set, the kernel may cache responses.
     pub(crate) fn mounted(&self, notifier: Notifier, mount_point: PathBuf) {
-        self.mount_point.get_or_init(|| mount_point);
+        self.mount_point.get_or_init(|| mount_point.into());
         let first = self.notifier.set(Arc::new(notifier));
         debug_assert!(first.is_ok(), "mounted once");
     }
@@ -143,7 +138,13 @@ impl Kernel {
 
     /// Returns the TTL for attributes. `ttl` is the longest TTL that the leases allow, and the caller must have
     /// computed it no earlier than `since`. READ requests that arrive after that computation are covered by the lease.
-    pub(crate) fn attribute_ttl(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
+    /// If the attributes would change the size of an open file, the kernel is made to discard the response.
+    pub(crate) fn attribute_ttl(&self, attributes: &Attributes, ttl: Duration, since: Instant) -> Duration {
+        let inode = attributes.inode;
+        if attributes.kind == NodeKind::File && !self.sizes.lets_through(attributes) {
+            self.invalidate_acls(inode);
+            return Duration::ZERO;
+        }
         let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.must_see_requests(inode);
         if !may_cache {
             return Duration::ZERO;
@@ -157,6 +158,13 @@ impl Kernel {
             return Duration::ZERO;
         }
         self.changes.grant(inode, ttl.min(LONGEST_TTL), since)
+    }
+
+    /// Returns what settles the kernel's size of a file.
+    pub(crate) fn settler(&self, size: Size, file: Attributes, serving: Arc<Serving>) -> Settler {
+        let mounted = self.notifier().zip(self.mount_point.get().cloned());
+        let (notifier, mount_point) = mounted.expect("requests are served only after the mount");
+        Settler { size, file, serving, notifier, mount_point, own_names: self.sizes.own_names.clone() }
     }
 
     /// Begins a change of an inode's attributes. Call this before a request changes the attributes, and drop the result
@@ -538,35 +546,29 @@ impl KernelCaches for Kernel {
     async fn invalidate_pages(&self, inode: InodeId) {
         let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return };
-        let (begun, result) = (Instant::now(), notifier.invalidate_pages(inode).await);
+        let (begun, dropped) = (Instant::now(), self.sizes.when_dropped(inode, 0..u64::MAX));
+        let result = notifier.invalidate_pages(inode).await.inspect(|_| dropped());
         or_wait("pages", inode, self.pages_invalidated(&notifier, inode, begun, result).await).await;
     }
 
     async fn invalidate_pages_unless_late(&self, inode: InodeId, latest_start: tokio::time::Instant) -> bool {
         let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return true };
-        let begun = Instant::now();
+        let (begun, dropped) = (Instant::now(), self.sizes.when_dropped(inode, 0..u64::MAX));
         let result = notifier.invalidate_pages_unless_late(inode, latest_start.into_std()).await;
         let Some(result) = result.transpose() else { return false };
-        let notified = self.pages_invalidated(&notifier, inode, begun, result).await;
+        let notified = self.pages_invalidated(&notifier, inode, begun, result.inspect(|_| dropped())).await;
         notified.inspect_err(|error| tracing::error!(%inode, %error, "cannot invalidate the kernel's pages")).is_ok()
     }
 
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool {
         let _exemption = self.exempt(Resource::Pages(inode));
         let Some(notifier) = self.notifier() else { return true };
+        let dropped = self.sizes.when_dropped(inode, offset..if length == 0 { u64::MAX } else { offset + length });
         let notified = notifier.invalidate_pages_of(inode, offset.cast_signed(), length.cast_signed()).await;
+        let is_notified = notified.map(|_| dropped()).is_ok();
         self.writebacks(Some(inode)).await;
-        notified.is_ok()
-    }
-
-    async fn raise_size(&self, inode: InodeId, size: u64) {
-        let _exemption = self.exempt(Resource::Pages(inode));
-        if let Some(notifier) = self.notifier()
-            && let Err(error) = notifier.raise_size(inode, size).await
-        {
-            tracing::debug!(%inode, %error, "cannot tell the kernel the size of a file");
-        }
+        is_notified
     }
 
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
@@ -591,10 +593,6 @@ impl KernelCaches for Kernel {
     async fn await_releases(&self, handles: &[u64]) {
         let _exemptions = Vec::from_iter(handles.iter().filter_map(|handle| self.exempt(Resource::Handle(*handle))));
         self.releases.pass(handles).await;
-    }
-
-    async fn await_sizes(&self, inode: InodeId) {
-        self.late_sizes.until_applied(inode).await;
     }
 
     async fn await_writebacks(&self) {

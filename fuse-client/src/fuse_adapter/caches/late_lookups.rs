@@ -21,9 +21,9 @@ use crate::fuse_adapter::callers::procfs;
 /// The number of slots of each table. A collision only causes a needless wait, or a response without a TTL.
 const SLOTS: usize = 4096;
 /// A thread that has used this much CPU time has finished applying a response, which takes a few microseconds.
-pub(super) const APPLIED_AFTER: Duration = Duration::from_millis(1);
+const APPLIED_AFTER: Duration = Duration::from_millis(1);
 /// The interval between checks of a thread's state.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(500);
+const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The last known step of each thread, beside its ID. Thread IDs do not depend on the mount, so all mounts of a process
 /// share the table.
@@ -36,8 +36,6 @@ pub(crate) enum Step {
     FoundFile = 1,
     /// The thread has received the response to any other lookup.
     FoundOther,
-    /// The thread has received the response to a truncation.
-    Truncated,
     /// The thread has sent another request, so it has applied all earlier responses.
     Continued,
 }
@@ -53,12 +51,6 @@ impl Step {
         let record = STEPS[thread as usize % SLOTS].load(Ordering::SeqCst);
         let known = [Self::FoundOther, Self::Continued].into_iter().find(|step| step.encode(thread) == record);
         known.unwrap_or(Self::FoundFile)
-    }
-
-    /// Returns whether a thread is known to have taken another step since this one was recorded.
-    pub(crate) fn is_past(self, thread: u32) -> bool {
-        let record = STEPS[thread as usize % SLOTS].load(Ordering::SeqCst);
-        thread != 0 && record >> 8 == u64::from(thread) && record != self.encode(thread)
     }
 
     fn encode(self, thread: u32) -> u64 {
@@ -98,18 +90,6 @@ fn may_be_applying(step: Step, state: char, used: Duration) -> bool {
 fn observe(thread: u32) -> Option<(char, Duration)> {
     let cpu_time = cpu_time(thread).unwrap_or_default();
     Some((state_of(thread, procfs::read(thread, "stat").ok())?, cpu_time))
-}
-
-/// Returns whether a thread is running or waiting for a processor, and its CPU time. Returns None if /proc does not
-/// show that.
-pub(super) fn progress(thread: u32) -> Option<(bool, Duration)> {
-    if thread == 0 {
-        return None;
-    }
-    match state_of(thread, procfs::read(thread, "stat").ok()) {
-        Some('R') => Some((true, cpu_time(thread)?)),
-        _ => Some((false, Duration::ZERO)),
-    }
 }
 
 fn cpu_time(thread: u32) -> Option<Duration> {

@@ -17,10 +17,8 @@
 //!   cache yet, and the notification then returns [`InvalidateResult::Unknown`]. The kernel always caches the
 //!   attributes in responses to requests that change or create an inode, so those responses must have a TTL of zero.
 //!
-//! A notification can therefore make the kernel discard a response with new information, such as a size or modification
-//! time that another client has changed. A read then uses the kernel's old values. For this reason, notifications are
-//! never deferred: each notification is sent before the call that caused it returns (see
-//! `docs/design/kernel-cache.md`).
+//! A notification can therefore make the kernel discard a response with new information. No read depends on such a
+//! response ([`super::sizes`]).
 
 use std::fs::File;
 use std::io;
@@ -269,6 +267,24 @@ impl Notifier {
             }
         })
         .await
+    }
+
+    /// Waits until a regular file's lock is free. Linux takes it for this notification before it notices that the file
+    /// is no directory.
+    pub(crate) async fn pass_lock(&self, inode: InodeId) -> io::Result<()> {
+        self.on_page_thread(move |device| match send(device, INVAL_ENTRY, &inval_entry(inode, b"-", 0)) {
+            Err(error) if error.raw_os_error() != Some(libc::ENOTDIR) => Err(error),
+            _ => Ok(()),
+        })
+        .await
+    }
+
+    /// Makes a call on the mount that may wait for the pages of a file.
+    pub(crate) async fn call_mount<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.on_page_thread(move |_| call()).await
     }
 
     /// Runs an invalidation of pages. The pool grows if its threads are blocked on the pages of other files.

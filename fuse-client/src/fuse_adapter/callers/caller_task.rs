@@ -30,7 +30,7 @@ const FIRST_CHECKS: u32 = 100;
 const FCNTL_32: [i64; 2] = [55, 221];
 /// The numbers of rename, renameat and renameat2 on x86-64, ARM64, x86 and ARM. A wrong match costs only a repeated call.
 const RENAMES: [i64; 9] = [82, 264, 316, 38, 276, 302, 353, 329, 382];
-/// Before Linux 5.7, /proc shows the system call of a thread in `execve` only when its lookups have been answered.
+/// Limits the wait for the system call of a thread that keeps running, or whose file in /proc blocks.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
 const OFD_COMMANDS: std::ops::RangeInclusive<u64> = 36..=38;

@@ -3,18 +3,15 @@
 //! inode from its cache.
 
 use std::ffi::OsStr;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::lifecycle::request::Admission;
-use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
+use fuser::{Errno, FileHandle, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::caches::truncations::End;
+use crate::fuse_adapter::caches::sizes::Goal;
 use crate::fuse_adapter::convert::{file_attr, inode};
 use crate::fuse_adapter::dispatch::{Call, Core, query};
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
@@ -48,71 +45,58 @@ impl AttributesReply for ReplyStatx {
     }
 }
 
-/// The maximum amount by which `as_if_modified` shifts a modification time, in nanoseconds.
-const MOVED_AT_MOST: u32 = 1_000_000;
-
-/// Returns the attributes with a slightly shifted modification time, so that the kernel considers the file modified.
-/// The kernel drops the file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications see
-/// the shifted time only with AT_STATX_DONT_SYNC, because the kernel otherwise requests the attributes again.
-pub(crate) fn as_if_modified(attributes: Attributes) -> Attributes {
-    static MOVED: AtomicU32 = AtomicU32::new(0);
-    let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;
-    let nanos = (attributes.mtime.nanos + moved) % 1_000_000_000;
-    Attributes { mtime: Timestamp { nanos, ..attributes.mtime }, ..attributes }
-}
-
 impl FuseAdapter {
-    /// Handles GETATTR and STATX. `reads` is true if the kernel needs the attributes to serve a read from its page
-    /// cache.
-    pub(crate) fn reply_attributes<R: AttributesReply>(&self, call: Call, ino: INodeNo, reads: bool, reply: R) {
-        let size_request = reads.then(|| self.kernel.late_sizes.begin(inode(ino), call.thread));
-        let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
-        let invalidation = invalidation.flatten();
-        let must_notify =
-            reads && self.kernel.limits.is_some() && self.core().kernel_writes.delay_keeps_stale_pages(inode(ino));
-        let cached = || match reads {
-            true => self.core().cache.try_attributes(inode(ino)).map(|attributes| (attributes, None)),
-            false => self.core().cache.cached_attributes(inode(ino)).map(|(attributes, ttl)| (attributes, Some(ttl))),
-        };
-        if invalidation.is_none()
-            && !must_notify
-            && let Some((attributes, ttl)) = cached()
+    /// Handles GETATTR and STATX. The kernel passes a handle before a read through its pages and before a seek to
+    /// the end, but not for fstat(2).
+    pub(crate) fn reply_attributes<R: AttributesReply>(
+        &self,
+        call: Call,
+        ino: INodeNo,
+        fh: Option<FileHandle>,
+        reply: R,
+    ) {
+        let (core, size) = (self.core(), self.kernel.sizes.get(inode(ino)));
+        let (reads, handle) = (fh.is_some(), fh.and_then(|fh| core.handles.handle(fh.0).ok()));
+        // Such a handle needs no attributes for a read, and a seek has the file's lock.
+        let seeks = handle.is_some_and(|handle| self.abilities.goes_past_pages(&handle));
+        size.iter().for_each(|size| if seeks { size.locks() } else { size.continues(call.thread) });
+        let goal = move |file: &Attributes| if reads { Goal::Read(file.size) } else { Goal::Stat(file.size) };
+        if let Some((attributes, ttl)) = core.cache.cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
-            && !self.core().is_growing(inode(ino))
-            && !self.kernel.truncations.delays(inode(ino), End::InAttributes(attributes.size))
-            && (reads || !self.kernel.extensions.awaits_other(inode(ino), call.thread))
+            && !(reads && core.cache.pages().has_unleased_pages(inode(ino)))
+            && size.map_or(!reads, |size| {
+                size.is_settled(goal(&attributes), || core.last_attributes(inode(ino)).unwrap_or(attributes))
+            })
         {
             call.served(true);
-            let ttl = ttl.unwrap_or_else(|| self.core().cache.ttl_before_read(&attributes));
-            if reads && self.core().cache.pages().answer_drops_pages(inode(ino)) {
-                return reply.send(Duration::ZERO, &as_if_modified(attributes));
-            }
-            return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, call.begun), &attributes);
+            return reply.send(self.kernel.attribute_ttl(&attributes, ttl, call.begun), &attributes);
         }
-        let in_progress = for_read.unwrap_or_else(|| self.kernel.overdue_pages.begin_request(inode(ino)).0);
         let (request, pid, is_root, ttls) = (call.caller.request, call.thread, ino == INodeNo::ROOT, self.cache_ttls());
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
-        let attributes = move |core: Core| async move {
-            let attributes = core.reader.attributes(request, inode(ino)).await;
-            core.until_grown(inode(ino)).await;
-            attributes
-        };
+        let serving = self.serving.clone();
+        let attributes = move |core: Core| async move { core.reader.attributes(request, inode(ino)).await };
         let work = async move |admission: Admission| {
-            if let Some(mut invalidation) = invalidation {
-                let _ = invalidation.changed().await;
-            }
-            if must_notify {
-                kernel.invalidate_pages(inode(ino)).await;
-            }
             kernel.until_usable(pid, inode(ino)).await;
             let attributes = query(&admission, &kernel.moved.calls, attributes);
             let Some(guard) = guard else {
-                let attributes = attributes.await?;
-                kernel.truncations.until_applied(inode(ino), End::InAttributes(attributes.size)).await;
-                if !reads {
-                    kernel.extensions.until_applied_by_others(inode(ino), pid).await;
+                let (file, core) = (attributes.await?, admission.current());
+                let size = match reads {
+                    true => Some(kernel.sizes.get_or_unknown(file.inode, || Some(file))),
+                    false => kernel.sizes.get(file.inode),
+                };
+                let Some(size) = size else { return Ok((file, true)) };
+                // Any step makes the kernel discard this response, whose new time would drop outdated pages.
+                let takes_step = !size.is_settled(goal(&file), || core.last_attributes(file.inode).unwrap_or(file));
+                if reads && takes_step && core.may_have_raced_pages(file.inode) {
+                    core.cache.pages().fills_unleased(file.inode);
                 }
-                return Ok(attributes);
+                if reads || takes_step {
+                    core.cache.pages().drop_unleased(file.inode).await;
+                }
+                let settler = kernel.settler(size, file, serving);
+                let is_settled = Box::pin(settler.settle(goal(&file))).await.inspect_err(|_| settler.give_up()).is_ok();
+                kernel.sizes.prune(file.inode, false, || core.is_open(file.inode));
+                return Ok((file, is_settled));
             };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
             // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that
@@ -121,22 +105,13 @@ impl FuseAdapter {
             if answer.is_err() && guard.applies(&admission.current(), pid) {
                 Box::pin(guard.store(&admission.current(), pid)).await?;
             }
-            answer
+            answer.map(|root| (root, true))
         };
-        let respond = move |result: Result<Attributes, Errno>| {
-            match result {
-                Ok(attributes) if reads => {
-                    let (since, core) = (Instant::now(), ttls.core());
-                    let ttl = core.cache.ttl_before_read(&attributes);
-                    match core.cache.pages().answer_drops_pages(attributes.inode) {
-                        true => reply.send(Duration::ZERO, &as_if_modified(attributes)),
-                        false => reply.send(ttls.kernel.attribute_ttl(attributes.inode, ttl, since), &attributes),
-                    }
-                }
-                Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
-                Err(errno) => reply.refuse(errno),
-            }
-            drop((in_progress, size_request));
+        let respond = move |result: Result<(Attributes, bool), Errno>| match result {
+            Ok((attributes, true)) => reply.send(ttls.attributes(&attributes), &attributes),
+            // Only the response itself can still bring the attributes.
+            Ok((attributes, false)) => reply.send(Duration::ZERO, &attributes),
+            Err(errno) => reply.refuse(errno),
         };
         self.run(call, work, respond, drop);
     }

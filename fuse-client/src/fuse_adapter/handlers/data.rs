@@ -1,54 +1,88 @@
-//! Handles the requests that open a live file, and those that read, write or store its data.
+//! Handles the requests that open a live file, and those that read, store or allocate its data.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::filesystem::Caller;
-use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::writeback::SyncScope;
-use cairn_client::filesystem::writes::Buffering;
-use cairn_client::handover::WatchedWrite;
-use cairn_client::kernel::kernel_caches::KernelCaches;
 use cairn_client::lifecycle::request::{Admission, Wait};
+use cairn_client::lifecycle::serving::Serving;
+use cairn_client::open_files::{FileHandle as OpenFile, KernelPages};
 use cairn_client::snapshots::is_tagged;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use fuser::{
     Errno, FileHandle, INodeNo, LockOwner, OpenFlags, ReplyCopyFileRange, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
-    ReplyWrite, Whence, WriteFlags,
+    Whence,
 };
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::kernel::Kernel;
-use crate::fuse_adapter::caches::truncations::End;
+use crate::fuse_adapter::caches::sizes::{Effect, Goal, Opened, Unsettled};
 use crate::fuse_adapter::callers::caller_groups::groups_of;
-use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::convert::{allocate_mode, goes_past_pages, inode, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core, check_session, opened, query};
-use crate::fuse_adapter::handover::adoption::watch_write;
 use crate::fuse_adapter::locking::background_requests::Background;
-use crate::fuse_adapter::replies::{reply_data, reply_empty, reply_offset, reply_written};
+use crate::fuse_adapter::replies::{reply_data, reply_empty, reply_offset};
 
 /// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of
 /// every block size.
 const MAX_COPY_BYTES: u32 = 1 << 31;
 
-/// How often a writeback that waits looks for a killed process. Each search reads the descriptors of all processes.
-const OPENERS_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the size for a short READ may time out. An outage has ended the file's lease by then, and the READ waits.
+const SIZE_TIMEOUTS: u32 = 3;
 
 /// A file and its handle, as the kernel sends them.
 type Open = (INodeNo, FileHandle);
 
-/// Completes when a process that has this file open has a fatal signal. Linux lets it exit only after the writeback of
-/// its mappings, for which it sends no interrupt.
-async fn until_opener_is_killed(kernel: Arc<Kernel>, inode: InodeId) {
+/// Records what the kernel has of a file that it is about to open.
+fn note_open(kernel: &Kernel, core: &Filesystem, handle: &OpenFile) {
+    let inode = handle.file().inode;
+    let how = if core.cache.is_shared(inode) { Opened::Shared } else { Opened::Alone };
+    core.last_attributes(inode)
+        .iter()
+        .for_each(|file| kernel.sizes.opened(file, how, handle.pages == KernelPages::Keep));
+}
+
+/// Reads into the kernel's pages. Linux pads a short READ with zeros, so that waits until the kernel's size hides them.
+async fn read_pages(
+    (kernel, serving, core): (&Kernel, &Arc<Serving>, &Filesystem),
+    request: RequestId,
+    handle: &OpenFile,
+    (offset, length): (u64, u32),
+) -> Result<Bytes, ClientError> {
+    let (inode, mut showing, mut timeouts) = (handle.file().inode, None, 0);
     loop {
-        tokio::time::sleep(OPENERS_INTERVAL).await;
-        let openers = kernel.openers(BTreeSet::from([inode])).await;
-        if openers.iter().any(|opener| CallerTask::of(opener.pid).is_killed()) {
-            return;
+        let data = core.reader.read_pages(request, handle, offset, length).await?;
+        let padding = offset + data.len() as u64..offset + u64::from(length);
+        let size = kernel.sizes.get_or_unknown(inode, || None);
+        if padding.is_empty() || size.pads(padding.clone()) {
+            return Ok(data);
+        }
+        let file = match core.last_attributes(inode) {
+            Some(file) => file,
+            None => core.reader.attributes(request, inode).await?,
+        };
+        let settler = kernel.settler(size, file, serving.clone());
+        if showing.take().is_some_and(|showing| settler.pads_beside_write(&showing, padding)) {
+            return Ok(data);
+        }
+        // The READ may have yielded to a response that has yet to take its turn.
+        tokio::task::yield_now().await;
+        match Box::pin(settler.settle(Goal::Padding)).await {
+            Ok(lowered) => showing = lowered,
+            Err(Unsettled::TimedOut) if timeouts < SIZE_TIMEOUTS => timeouts += 1,
+            // This frees a write that waits for the page. Linux repeats a READ that belongs to its read-ahead.
+            Err(Unsettled::Ignored | Unsettled::TimedOut) => return Err(FsError::Io.into()),
+            Err(Unsettled::Unreachable) => {
+                tracing::warn!(
+                    %inode,
+                    "cannot read the end of a file that another client has truncated, because the mount point is \
+                     covered, detached or not searchable by this client; open the file again"
+                );
+                return Err(FsError::Io.into());
+            }
         }
     }
 }
@@ -58,13 +92,20 @@ impl FuseAdapter {
         let (caller, ino, options) = (call.caller, inode(ino), open_options(flags));
         if let Some((number, handle)) = self.core().handles.try_open(caller, ino, options) {
             self.core().cache.repeated_calls().opened(call.thread, ino);
+            note_open(&self.kernel, &self.core(), &handle);
             call.served(true);
             return reply.opened(FileHandle(number), self.abilities.fopen_flags(&handle));
         }
         let (serving, abilities, queries) = (self.serving.clone(), self.abilities, self.kernel.moved.calls.clone());
-        let open = move |core: Core| async move {
-            let number = core.handles.open(caller, ino, options).await?;
-            Ok((number, abilities.fopen_flags(&*opened(&core, number)?)))
+        let kernel = self.kernel.clone();
+        let open = move |core: Core| {
+            let kernel = kernel.clone();
+            async move {
+                let number = core.handles.open(caller, ino, options).await?;
+                let handle = opened(&core, number)?;
+                note_open(&kernel, &core, &handle);
+                Ok((number, abilities.fopen_flags(&handle)))
+            }
         };
         let reply = |result| match result {
             Ok((number, flags)) => reply.opened(FileHandle(number), flags),
@@ -87,19 +128,21 @@ impl FuseAdapter {
         let handle = core.handles.handle(fh.0).ok();
         let rest = || handle.as_ref().map_or(0, |handle| handle.file().lock().shown_size().saturating_sub(offset));
         let (is_delayed, settle) = self.limit_read(&mut call, (fh, fills_pages.then(|| inode(ino))), size, &rest);
+        let end = offset + u64::from(size);
+        let known = self.kernel.sizes.get_or_unknown(inode(ino), || core.last_attributes(inode(ino)));
         if fills_pages {
             core.cache.pages().reads_into_pages(inode(ino));
+            known.fills(&(offset..end));
         }
         let cached = handle.filter(|_| !is_delayed && call.request.is_first()).and_then(|handle| match fills_pages {
             true => core.reader.try_read_pages(&handle, offset, size),
             false => core.reader.try_read(&handle, offset, size),
         });
-        // The kernel fills the rest of the pages with zeros.
-        let end_of = move |data: &Bytes| {
-            (fills_pages && data.len() < size as usize).then(|| End::OfPages(offset + data.len() as u64))
+        let may_send = |data: &Bytes| match fills_pages {
+            true => data.len() == size as usize || known.pads(offset + data.len() as u64..end),
+            false => !known.is_showing(),
         };
-        let is_early = |data: &Bytes| end_of(data).is_some_and(|end| self.kernel.truncations.delays(inode(ino), end));
-        if let Some(data) = cached.filter(|data| !is_early(data)) {
+        if let Some(data) = cached.filter(may_send) {
             call.served(true);
             measured.transferred(data.len(), 0);
             settle(data.len());
@@ -107,23 +150,20 @@ impl FuseAdapter {
         }
         self.cpu_affinity.waits();
         let (first, request, kernel) = (Arc::downgrade(&core), call.caller.request, self.kernel.clone());
+        let serving = self.serving.clone();
         let work = move |core: Core| {
             if fills_pages && first.as_ptr() != Arc::as_ptr(&core) {
                 core.cache.pages().reads_into_pages(inode(ino));
             }
-            let kernel = kernel.clone();
+            let (kernel, serving, known) = (kernel.clone(), serving.clone(), known.clone());
             async move {
                 let handle = core.handles.handle(fh.0)?;
-                if !fills_pages {
-                    return core.reader.read(request, &handle, offset, size).await.map(Bytes::from);
+                if fills_pages {
+                    return read_pages((&kernel, &serving, &core), request, &handle, (offset, size)).await;
                 }
-                loop {
-                    let data = core.reader.read_pages(request, &handle, offset, size).await?;
-                    let Some(end) = end_of(&data) else { return Ok(data) };
-                    if !kernel.truncations.until_applied(inode(ino), end).await {
-                        return Ok(data);
-                    }
-                }
+                let data = core.reader.read(request, &handle, offset, size).await?;
+                known.until_shown().await;
+                Ok(data.into())
             }
         };
         let pending = self.kernel.releases.begin(Background::Read { handle: fh.0 });
@@ -138,93 +178,8 @@ impl FuseAdapter {
         });
     }
 
-    pub(crate) fn write(&self, mut call: Call, write: KernelWrite, flags: WriteFlags, data: &[u8], reply: ReplyWrite) {
-        self.cpu_affinity.waits();
-        // Linux sends the other writes in the background.
-        if !write.stores_mapping && !write.direct {
-            self.kernel.truncations.ended(write.inode);
-        }
-        // The writeback of a mapping is simply repeated after a crash, because it stores the current contents of its pages.
-        let journal = self.journal.as_ref().filter(|_| !write.stores_mapping);
-        let watched = journal.and_then(|journal| watch_write(journal, call.unique));
-        if journal.is_some() && watched.is_none() {
-            tracing::warn!(operation = "write", "the previous client died during this change; responding with EIO");
-            return reply.error(Errno::EIO);
-        }
-        let (answered, measured) = (watched.clone(), std::mem::take(&mut call.measured));
-        let reply = move |result: Result<u32, Errno>| {
-            measured.transferred(0, result.unwrap_or(0) as usize);
-            reply_written(reply, result);
-            answered.iter().for_each(WatchedWrite::end);
-        };
-        let (core, caller, task) = (self.core(), self.writer(call.caller, flags), call.task());
-        // The client does not invalidate the kernel's attributes when the kernel writes back the pages of a memory
-        // mapping. An invalidation must be sent before the system call that caused it returns, but such a writeback
-        // does not belong to any system call.
-        let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
-        let end = write.offset.saturating_add(data.len() as u64);
-        let extends =
-            !write.stores_mapping && !write.past_pages && core.last_size(write.inode).is_none_or(|size| size < end);
-        let (kernel, file, thread) = (extends.then(|| self.kernel.clone()), write.inode, call.thread);
-        let begin_extension = move || kernel.as_ref().map(|kernel| kernel.extensions.begin(file, thread));
-        let extension = begin_extension();
-        // If the write fits into the buffer, it is handled here without a handoff to the runtime.
-        let is_delayed = self.limit_write(&mut call, &write, data.len() as u32) || !call.request.is_first();
-        if !is_delayed
-            && (write.stores_mapping || !core.updates.may_lose_setgid(caller, write.inode))
-            && core.kernel_writes.try_write(caller, &write, data, watched.as_ref()) == Buffering::Done
-        {
-            drop(change);
-            call.served(true);
-            return reply(Ok(data.len() as u32));
-        }
-        // No `stat` waits while this write waits for the cluster.
-        drop(extension);
-        // The client keeps late pages, and later syncs wait for them. On a hard mount, the file's other users must not
-        // get the error of a writeback that has ended early.
-        let kept = (write.stores_mapping && core.settings().is_hard).then_some(data.len() as u32);
-        let reply = move |result: Result<u32, Errno>| {
-            let _extension = begin_extension();
-            reply(kept.filter(|_| result == Err(Errno::ETIMEDOUT)).map_or(result, Ok));
-        };
-        if kept.is_some() {
-            call.killed = Some(Box::pin(until_opener_is_killed(self.kernel.clone(), write.inode)));
-        }
-        let data = Bytes::copy_from_slice(data);
-        let mut delayed = if is_delayed { core.kernel_writes.delay_write(&write, &data) } else { None };
-        let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
-        let writeback = write.stores_mapping.then(|| self.kernel.releases.begin(Background::Writeback(write.inode)));
-        let work = move |admission: Admission| async move {
-            let _pending = (change, page_lock, writeback);
-            if write.stores_mapping {
-                return admission.write_back(caller, write, data).await;
-            }
-            let attempt = move |core: Core| {
-                let (data, watched, delayed) = (data.clone(), watched.clone(), delayed.take());
-                async move {
-                    // The write records its bytes for READs before its first wait, so there is no gap between the two
-                    // records.
-                    let writing = core.kernel_writes.write(caller, write, data, watched.as_ref());
-                    let written = futures::future::join(writing, async move { drop(delayed) }).await.0?;
-                    core.updates.clear_setgid_after_change(caller, write.inode, groups_of(task)).await.map(|()| written)
-                }
-            };
-            admission.repeat(attempt).await.inspect_err(|_| admission.current().kernel_writes.abandon(&write))
-        };
-        self.run(call, work, reply, drop);
-    }
-
-    /// Returns the caller of a write. A write must clear the setuid and setgid bits if the caller lacks CAP_FSETID, and
-    /// the kernel sets a flag on such writes. Before Linux 5.11, the kernel sets the flag only on direct writes. For
-    /// other writes, those kernels clear the bits themselves, but only if their cached attributes show the bits. On
-    /// those kernels, the client therefore clears the bits on every write by a user other than root.
-    fn writer(&self, caller: Caller, flags: WriteFlags) -> Caller {
-        let may_keep = self.abilities.reports_privileges || caller.keeps_suid_sgid;
-        Caller { keeps_suid_sgid: may_keep && !flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID), ..caller }
-    }
-
     pub(crate) fn flush(&self, call: Call, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.kernel.extensions.closed(inode(ino), call.thread);
+        self.kernel.sizes.get(inode(ino)).iter().for_each(|size| size.continues(call.thread));
         let (has_locks, request) = (call.request.wait == Wait::Release, call.caller.request);
         let handle = self.core().handles.handle(fh.0).inspect(|handle| handle.note_close());
         if !has_locks && handle.is_ok_and(|handle| !handle.writable) {
@@ -285,7 +240,21 @@ impl FuseAdapter {
             core.updates.allocate(caller, &*core.handles.handle(fh.0)?, range, mode, keep_size).await?;
             core.updates.clear_setgid_after_change(caller, inode(ino), groups_of(task)).await
         };
-        self.perform(call, work, |result| reply_empty(reply, result));
+        let raise = self.begin_raising(inode(ino), call.thread);
+        self.perform(call, work, move |result| {
+            if result.is_ok() && !keep_size {
+                raise(range.0.saturating_add(range.1));
+            }
+            reply_empty(reply, result);
+        });
+    }
+
+    /// Records the arrival of a request that has a file's lock. Returns what to call before a response that makes the
+    /// kernel raise the size.
+    fn begin_raising(&self, inode: InodeId, thread: u32) -> impl FnOnce(u64) + use<> {
+        let size = self.kernel.sizes.get_or_unknown(inode, || self.core().last_attributes(inode));
+        size.locks();
+        move |end| size.answers(Effect::Raises { end, is_sure: true }, thread)
     }
 
     /// Handles COPY_FILE_RANGE from the first file to the second, each with its handle and offset.
@@ -324,8 +293,14 @@ impl FuseAdapter {
             updates.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
             Ok(copied)
         };
-        self.perform(call, work, |result| match result {
-            Ok(copied) => reply.copied(copied),
+        let raise = self.begin_raising(inode(ino_out), call.thread);
+        self.perform(call, work, move |result| match result {
+            Ok(copied) => {
+                if copied > 0 {
+                    raise(offset_out + copied);
+                }
+                reply.copied(copied);
+            }
             Err(errno) => reply.error(errno),
         });
     }

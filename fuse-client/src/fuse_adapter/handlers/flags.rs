@@ -88,15 +88,15 @@ impl FuseAdapter {
 
     fn set_flags(&self, mut call: Call, inode: InodeId, flags: Option<InodeFlags>, reply: ReplyIoctl) {
         let flags = checked!(if is_tagged(inode) { Err(Errno::EROFS) } else { flags.ok_or(Errno::EOPNOTSUPP) }, reply);
-        let (caller, task, kernel_checks) = (self.identify(&mut call), call.task(), self.abilities.checks_flags);
+        let (caller, task) = (self.identify(&mut call), call.task());
         let work = async move |core: Core| {
             if core.lookups.flags(caller.request, inode).await? == flags {
                 return Ok(());
             }
-            // At best, Linux has checked the capability against flags that another client may have changed since.
+            // Linux has checked the capability against flags that another client may have changed since.
             let is_privileged = match task.status() {
                 Some(status) => status.has(Capability::LinuxImmutable) && task.shares_user_namespace().await,
-                None => caller.uid == 0 && kernel_checks,
+                None => caller.uid == 0,
             };
             if is_privileged {
                 core.flags.set_flags(caller.request, inode, flags).await

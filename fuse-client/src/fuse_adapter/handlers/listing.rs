@@ -61,7 +61,7 @@ fn entry_reply(kernel: &Kernel, directory: InodeId, entry: &ListedEntry<'_>, rea
     };
     let (since, moment) = read;
     // The kernel uses the same TTL for the entry and its attributes.
-    let ttl = kernel.attribute_ttl(entry.inode, entry.ttl, since);
+    let ttl = kernel.attribute_ttl(attributes, entry.ttl, since);
     let ttl = kernel.name_ttl(moment, (directory, &name), Some(entry.inode), Reader::HoldsDirectory, ttl);
     (file_attr(attributes), ttl)
 }

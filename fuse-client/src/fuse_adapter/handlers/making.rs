@@ -13,6 +13,7 @@ use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, Mode, OpenFlags, ReplyCreate, ReplyEntry};
 
 use crate::fuse_adapter::FuseAdapter;
+use crate::fuse_adapter::caches::sizes::Opened;
 use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::convert::{file_attr, inode, mode_bits, name, open_options};
 use crate::fuse_adapter::dispatch::{Call, Core, opened};
@@ -82,6 +83,7 @@ impl FuseAdapter {
         let kernel = self.kernel.clone();
         let reply = move |result| match result {
             Ok((attributes, number, flags)) => {
+                kernel.sizes.opened(&attributes, Opened::Created, false);
                 if let Some((parent, name)) = &place {
                     kernel.take_name((*parent, name));
                 }

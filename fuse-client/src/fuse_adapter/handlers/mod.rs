@@ -9,4 +9,6 @@ pub(super) mod making;
 mod moved_files;
 pub(super) mod renames;
 pub(super) mod requests;
+mod setting;
 pub(super) mod space;
+mod writing;

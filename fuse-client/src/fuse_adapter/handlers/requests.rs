@@ -3,33 +3,24 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::filesystem::Caller;
 use cairn_client::lifecycle::request::Admission;
-use cairn_proto::grant_rules::{need_to_change, need_to_remove_xattr, need_to_set_xattr};
+use cairn_proto::grant_rules::{need_to_remove_xattr, need_to_set_xattr};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::metadata::AttributeChanges;
 use fuser::{
-    Errno, FileHandle, FopenFlags, INodeNo, KernelConfig, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
+    Errno, FileHandle, FopenFlags, INodeNo, KernelConfig, OpenFlags, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyXattr,
 };
 
-use super::attributes::as_if_modified;
 use super::moved_files::{Answer, reply_settled, settle};
 use super::space::{reply_space, reported_inode};
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::caches::truncations::Truncation;
-use crate::fuse_adapter::callers::caller_groups::groups_of;
-use crate::fuse_adapter::callers::caller_ids::process_of;
-use crate::fuse_adapter::convert::{bytes, file_attr, file_type, inode, name, xattr_mode};
+use crate::fuse_adapter::convert::{bytes, file_type, inode, name, xattr_mode};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::mounting::abilities::Abilities;
 use crate::fuse_adapter::mounting::unmounting::bounded_for_unmount;
-use crate::fuse_adapter::overlayfs::copy_up::Privileges;
 use crate::fuse_adapter::replies::{
     checked, refusal_of, reply_cached, reply_data, reply_empty, reply_made, reply_xattr,
 };
@@ -51,6 +42,7 @@ impl FuseAdapter {
     pub(crate) fn forget(&self, inode: InodeId, lookups: u64) {
         self.kernel.moved.forgotten(inode, lookups);
         self.kernel.recent_replies.forget(inode);
+        self.kernel.sizes.prune(inode, true, || self.core().is_open(inode));
         self.core().cache.kernel_forgot(inode);
     }
 
@@ -115,8 +107,13 @@ impl FuseAdapter {
     pub(crate) fn link(&self, call: Call, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let (caller, parent, child) = (call.caller, inode(newparent), checked!(name(newname), reply));
         let (made, ttls) = (child.clone(), self.cache_ttls());
-        let work = async move |core: Core| core.names.link(caller, inode(ino), parent, made).await;
-        self.perform(call, work, move |result| reply_made(reply, &ttls, parent, &child, result));
+        let (setting, thread) = (self.begin_setting(inode(ino), false), call.thread);
+        let work = async move |core: Core| {
+            Ok(setting.take_turn(core.names.link(caller, inode(ino), parent, made).await?).await)
+        };
+        self.perform(call, work, move |result| {
+            reply_made(reply, &ttls, parent, &child, result.map(|set| set.answer(thread)));
+        });
     }
 
     pub(crate) fn opendir(&self, call: Call, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -254,65 +251,5 @@ impl FuseAdapter {
         let refusal = refusal_of(need_to_remove_xattr(&key));
         let work = async move |core: Core| core.updates.remove_xattr(caller, inode(ino), key).await.map_err(refusal);
         self.perform(call, work, |result| reply_empty(reply, result));
-    }
-
-    /// Handles SETATTR. In `asked`, `clear_suid_sgid` is the kernel's flag `kill_suid_gid`. Linux names no handle
-    /// for the truncation of `open`.
-    pub(crate) fn change_attributes(
-        &self,
-        mut call: Call,
-        (ino, has_handle): (INodeNo, bool),
-        asked: AttributeChanges,
-        reply: ReplyAttr,
-    ) {
-        // overlayfs makes its changes as the user who has mounted it, so the kernel's flag may not describe the caller.
-        let (may_be_overlay, task) = (self.upper_layers.exist(), call.task());
-        let caller = if may_be_overlay { process_of(task) } else { self.identify(&mut call) };
-        call.caller = caller;
-        let kill_suid_gid =
-            asked.clear_suid_sgid || (may_be_overlay && asked.size.is_some() && !caller.keeps_suid_sgid);
-        let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid, ..asked };
-        // The kernel sends a SETATTR without any changes to request that the setuid and setgid bits be cleared. It does
-        // so for fallocate, for copy_file_range, and for a chown that keeps the same IDs.
-        let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
-        // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
-        // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
-        let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && asked.size.is_none());
-        let refusal = refusal_of(need_to_change(&changes));
-        let changing = Arc::new(self.kernel.begin_change(inode(ino)));
-        let truncation = asked.size.and_then(|size| {
-            self.kernel.truncations.begin(inode(ino), self.core().last_size(inode(ino)), size, call.thread)
-        });
-        let work = async move |core: Core| {
-            let _changing = changing;
-            if (AttributeChanges { clear_suid_sgid: false, ..asked }) == Default::default() {
-                core.updates.check_clearing(caller, inode(ino)).await?;
-            }
-            let copied = Box::pin(Privileges::at_stake(&core, (caller, task), inode(ino), changes)).await?;
-            if !keeps_suid_sgid {
-                let unprivileged = Caller { keeps_suid_sgid, ..caller };
-                Box::pin(core.updates.clear_setgid(unprivileged, inode(ino), groups_of(task)))
-                    .await
-                    .map_err(refusal)?;
-            }
-            let changed = match has_handle {
-                true => core.updates.set_attributes(caller, inode(ino), changes).await,
-                false => core.updates.set_by_name(caller, inode(ino), changes).await,
-            };
-            let mut changed = changed.map_err(refusal)?;
-            if let Some(privileges) = copied {
-                changed = Box::pin(privileges.restore(&core, caller, inode(ino))).await?;
-            }
-            // The kernel takes the time from this reply without dropping its pages. The next reply must still differ.
-            Ok(if core.may_have_raced_pages(inode(ino)) { as_if_modified(changed) } else { changed })
-        };
-        self.perform(call, work, move |result| {
-            truncation.iter().for_each(Truncation::will_be_answered);
-            match result {
-                Ok(attributes) => reply.attr(&Duration::ZERO, &file_attr(&attributes)),
-                Err(errno) => reply.error(errno),
-            }
-            drop(truncation);
-        });
     }
 }

@@ -1,7 +1,7 @@
 //! Determines the FUSE features that this kernel supports. An older kernel makes the file system slower, but does not
 //! make calls fail. The client refuses to mount on a kernel older than [`OLDEST`].
 //!
-//! Setting `CAIRN_MOUNT_AS_LINUX=5.4`, or another version in [`RELEASES`], limits the client to the features of that
+//! Setting `CAIRN_MOUNT_AS_LINUX=6.1`, or another version in [`RELEASES`], limits the client to the features of that
 //! kernel. Tests use this to exercise the code for older kernels on a single machine.
 
 use std::io;
@@ -20,15 +20,19 @@ pub(crate) const MAX_BACKGROUND: u16 = 128;
 /// The environment variable that limits the client to the features of a given Linux version.
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
 /// The minor version of the FUSE protocol (7.x) for each Linux version. Debian's 6.1 has the features of 6.5.
-const RELEASES: [(&str, u32); 8] =
-    [("4.19", 27), ("5.4", 31), ("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.5", 38), ("6.6", 39), ("6.12", 41)];
-/// The oldest supported Linux version.
-const OLDEST: (&str, u32) = RELEASES[1];
+/// The first version is too old, and serves to test the refusal.
+const RELEASES: [(&str, u32); 6] = [("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.5", 38), ("6.6", 39), ("6.12", 41)];
+/// The oldest supported Linux version. Before 5.12, Linux can return zeros to a reader beside an append, whatever the
+/// server does. Before 5.13, it does not check CAP_LINUX_IMMUTABLE. Only the protocol of 5.14 rules both out.
+const OLDEST: (&str, u32) = ("5.14", 34);
 
 /// The FUSE capabilities that are required for correct permission checks. With these capabilities, the kernel enforces
 /// ACLs. The kernel also does not apply the umask. The client applies it instead, so that a directory's default ACL can
-/// take precedence.
-const NEEDED: InitFlags = InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
+/// take precedence. The kernel reports whether a write or a new ACL must clear the setuid and setgid bits.
+const NEEDED: InitFlags = InitFlags::FUSE_POSIX_ACL
+    .union(InitFlags::FUSE_DONT_MASK)
+    .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
+    .union(InitFlags::FUSE_SETXATTR_EXT);
 /// The optional FUSE capabilities, which every supported kernel has. The list deliberately omits the writeback cache
 /// and any other cache whose lifetime cannot be tied to a lease. It also omits features that the fuser library does not
 /// implement.
@@ -45,9 +49,7 @@ const WANTED: [InitFlags; 9] = [
 ];
 
 /// The other capabilities that the client uses if the kernel has them, or that the fuser library requests automatically.
-const OTHERS: [InitFlags; 9] = [
-    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-    InitFlags::FUSE_SETXATTR_EXT,
+const OTHERS: [InitFlags; 7] = [
     InitFlags::FUSE_HAS_EXPIRE_ONLY,
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_HAS_RESEND,
@@ -97,6 +99,13 @@ impl Agreement {
     /// Checks that this version of the client can serve a connection that another version has set up.
     pub(crate) fn check(self) -> io::Result<()> {
         check(self.minor)?;
+        let lacking = NEEDED.difference(InitFlags::from_bits_retain(self.capabilities));
+        if !lacking.is_empty() {
+            return Err(io::Error::other(format!(
+                "the mount lacks {lacking:?}, which this version needs to enforce permissions; unmount it, and mount \
+                 it again"
+            )));
+        }
         match self.capabilities & !usable().bits() {
             0 => Ok(()),
             unknown => Err(io::Error::other(format!(
@@ -110,12 +119,6 @@ impl Agreement {
 /// The features that only newer kernels have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Abilities {
-    /// The kernel reports for every write whether the write must clear the setuid and setgid bits (Linux 5.11).
-    pub(crate) reports_privileges: bool,
-    /// The kernel reports whether a new ACL must clear the setgid bit (Linux 5.13). This changes the layout of SETXATTR.
-    pub(crate) reports_acl_setgid: bool,
-    /// The kernel checks CAP_LINUX_IMMUTABLE itself. It does so from Linux 5.13 on, but only the protocol of 5.14 shows that.
-    pub(crate) checks_flags: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(crate) makes_unnamed: bool,
     /// The client can expire a cached directory entry, which makes the kernel look the entry up again (Linux 6.2,
@@ -143,8 +146,6 @@ impl Abilities {
             let _ = config.set_max_write(possible);
         }
         let _ = config.set_max_background(MAX_BACKGROUND);
-        // The library requests this capability by default, even if an older kernel is emulated.
-        config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         config.add_capabilities(NEEDED).map_err(|lacking| {
             io::Error::other(format!("this kernel's FUSE lacks {lacking:?}, which Cairn needs to enforce permissions"))
         })?;
@@ -171,9 +172,6 @@ impl Abilities {
         }
         let agreed = config.capabilities() & used;
         let abilities = Self {
-            reports_privileges: minor >= 33 && config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok(),
-            reports_acl_setgid: minor >= 33 && config.add_capabilities(InitFlags::FUSE_SETXATTR_EXT).is_ok(),
-            checks_flags: minor >= 34,
             makes_unnamed: minor >= 37,
             // The client does not need to request this capability, so it only checks whether the kernel has it.
             expires_names: minor >= 38 && agreed.contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
@@ -212,8 +210,8 @@ fn check(minor: u32) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "this kernel is too old: it supports FUSE protocol 7.{minor}, but Cairn needs 7.{needed}; use Linux {oldest} \
-         or later"
+        "this kernel is too old: it supports FUSE protocol 7.{minor}, but Cairn needs 7.{needed} to return correct \
+         data and to enforce permissions; use Linux {oldest} or later"
     )))
 }
 
@@ -233,9 +231,9 @@ mod tests {
 
     #[test]
     fn an_older_kernel_is_refused_with_the_oldest_that_will_do() {
-        assert!(check(31).is_ok() && check(45).is_ok());
-        let refusal = check(minor_of(Some("4.19")).unwrap()).unwrap_err().to_string();
-        assert!(refusal.contains("Linux 5.4 or later"), "{refusal}");
+        assert!(check(33).is_err() && check(34).is_ok() && check(45).is_ok());
+        let refusal = check(minor_of(Some("5.10")).unwrap()).unwrap_err().to_string();
+        assert!(refusal.contains("Linux 5.14 or later"), "{refusal}");
     }
 
     #[test]
@@ -248,9 +246,17 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_without_a_required_capability_is_not_continued() {
+        for lacking in NEEDED.iter() {
+            let agreement = Agreement { minor: 40, capabilities: usable().difference(lacking).bits() };
+            assert!(agreement.check().unwrap_err().to_string().contains("the mount lacks"), "{lacking:?}");
+        }
+    }
+
+    #[test]
     fn only_known_releases_are_pretended() {
         assert_eq!(minor_of(None).unwrap(), u32::MAX);
         assert_eq!(minor_of(Some("6.1")).unwrap(), 37);
-        assert!(minor_of(Some("6.2")).unwrap_err().to_string().contains("5.4, 5.10"));
+        assert!(minor_of(Some("6.2")).unwrap_err().to_string().contains("5.15, 6.1"));
     }
 }

@@ -20,6 +20,7 @@ use super::{mount_call, mount_point};
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::kernel::Kernel;
 use crate::fuse_adapter::caches::notifier::Notifier;
+use crate::fuse_adapter::caches::overdue_pages::drop_overdue_pages;
 use crate::fuse_adapter::guarded::Guarded;
 use crate::fuse_adapter::handover::adoption;
 use crate::fuse_adapter::handover::pause::{Pause, Traffic};
@@ -108,9 +109,9 @@ fn serve(
         crate::fuse_adapter::snapshots::snapshot_entries::drop_when_tags_run_low(snapshots.clone(), kernel.clone()),
         &runtime,
     );
-    let (overdue_pages, caches) = (kernel.overdue_pages.clone(), kernel.clone());
+    let caches = kernel.clone();
     // A handover must not begin while a notification waits for a request.
-    tasks.spawn_on(overdue_pages.run(serving.clone(), move || caches.may_cache_attributes()), &runtime);
+    tasks.spawn_on(drop_overdue_pages(serving.clone(), move || caches.may_cache_attributes()), &runtime);
     tracing::info!(fuse_threads = thread_count(), "limits chosen for the kernel's requests");
     if kernel.limits.is_some() {
         let rates = serving.core().settings().rates;

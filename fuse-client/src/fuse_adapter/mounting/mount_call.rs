@@ -91,19 +91,10 @@ fn mount_directly(
     let options = format!("fd={descriptor},rootmode=40000,user_id={user},group_id={group}");
     let options = CString::new(options + ",default_permissions,allow_other")?;
     rustix::mount::mount(settings.source.as_str(), path, mount_table::CAIRN, flags, options.as_c_str())?;
-    let session = check_symlink_flag(path, settings)
-        .and_then(|()| Session::from_fd(adapter, device.into(), SessionACL::All, config));
+    let session = Session::from_fd(adapter, device.into(), SessionACL::All, config);
     if session.is_err() {
         // An error from the unmount is ignored, because the caller needs to see the original error.
         let _ = rustix::mount::unmount(path, UnmountFlags::DETACH);
     }
     session
-}
-
-/// Checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
-fn check_symlink_flag(path: &Path, settings: &MountSettings) -> io::Result<()> {
-    if settings.no_symlinks && !mount_table::at(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
-        return Err(io::Error::other("nosymfollow needs Linux 5.10 or later"));
-    }
-    Ok(())
 }

@@ -9,13 +9,12 @@ use cairn_proto::posix_acl::AclKind;
 use fuser::ReplyEmpty;
 
 use crate::fuse_adapter::FuseAdapter;
-use crate::fuse_adapter::callers::caller_groups::groups_of;
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::overlayfs::overlays;
 use crate::fuse_adapter::replies::{refusal_of, reply_empty};
 
 impl FuseAdapter {
-    /// `kill_sgid` is the kernel's decision, which is false if the kernel reports none.
+    /// `kill_sgid` is the kernel's decision whether a new access ACL clears the setgid bit.
     pub(crate) fn set_acl(
         &self,
         mut call: Call,
@@ -24,19 +23,13 @@ impl FuseAdapter {
         kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, task, changing) =
-            (self.identify(&mut call), call.task(), Arc::new(self.kernel.begin_change(inode)));
+        let (caller, changing) = (self.identify(&mut call), Arc::new(self.kernel.begin_change(inode)));
         let (kernel, has_upper_layers) = (self.kernel.clone(), self.upper_layers.exist());
         let may_change_mode = kind == AclKind::Access && acl.is_some();
-        let must_decide = may_change_mode && !self.abilities.reports_acl_setgid;
+        let clear_sgid = may_change_mode && kill_sgid;
         let work = async move |filesystem: Core| {
             let _changing = changing;
-            let updates = &filesystem.updates;
-            let clear_sgid = match must_decide {
-                true => Box::pin(updates.acl_clears_setgid(caller, inode, groups_of(task))).await?,
-                false => may_change_mode && kill_sgid,
-            };
-            let change = Box::pin(updates.set_acl(caller, inode, kind, acl, clear_sgid));
+            let change = Box::pin(filesystem.updates.set_acl(caller, inode, kind, acl, clear_sgid));
             let change = async { change.await.map_err(refusal_of(Need::Own)) };
             if !may_change_mode {
                 return change.await;

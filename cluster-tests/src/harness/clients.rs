@@ -45,6 +45,16 @@ impl OwnMount {
         Self::nearby(cluster, name, &cluster.config("mount1"), &[&ANY_PORT, flags].concat())
     }
 
+    /// Does the same through a program such as `unshare`, after which the mount point is named.
+    pub fn under(cluster: &DevCluster, wrapper: &[&str], flags: &[&str]) -> Self {
+        let point = cluster.outside().join(wrapper[0]);
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(program("cairn-mount")).args(ANY_PORT).args(flags);
+        command.arg("--config").arg(cluster.config("mount1")).arg(&point);
+        let log = point.with_extension("log");
+        Self::start(point, log, command, |mut command| command.spawn().expect("the wrapper starts"))
+    }
+
     /// Does the same on another machine.
     pub fn of_cluster(cluster: &DevCluster, machine: &FarMachine, name: &str, flags: &[&str]) -> Self {
         let flags = [&ANY_PORT, flags].concat();

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, open, wait_until};
 
@@ -38,9 +38,9 @@ fn a_lookup_that_waits_for_a_page_does_not_revive_a_removed_name() {
     let frozen: Vec<_> = cluster.chunk_servers().iter().map(|name| cluster.freeze(name)).collect();
     let reading = file.clone();
     let read = until_blocked(move || reading.read_exact_at(&mut [0], 0).expect("read"));
-    open(&there).set_len(2 << 20).expect("truncate");
+    open(&there).set_modified(SystemTime::UNIX_EPOCH).expect("utime");
     std::thread::sleep(EXPIRY);
-    // The new size in the response makes the kernel wait for the page that is being read.
+    // The new time in the response makes the kernel wait for the page that is being read.
     let path = here.clone();
     let lookup = until_blocked(move || drop(fs::metadata(path)));
     assert!(!read.is_finished() && !lookup.is_finished(), "the lookup waits for the page");

@@ -190,10 +190,8 @@ fn cached_pages(file: &File, pages: usize) -> usize {
     present.iter().filter(|page| *page & 1 == 1).count()
 }
 
-/// The client waits only for a limited time until the writer's thread has set the size. No record crosses a page, so
-/// Linux sends each in one request.
 #[test]
-fn the_size_that_stat_shows_beside_a_writer_on_its_mount_is_readable_in_time() {
+fn the_size_that_stat_shows_beside_a_writer_on_its_mount_is_readable() {
     const RECORD: usize = 128;
     let cluster = DevCluster::shared();
     let path = cluster.mount(1).join("records");

@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, OwnMount, Shape, program, signal, wait_until};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, OwnMount, Shape, signal, wait_until};
 use rustix::process::Signal;
 
 use super::{ORDINARY, TIMEOUT, run_waking, wait_until_some_wait, waits};
@@ -15,18 +14,9 @@ const WITHOUT_TRACING: &[&str] = &["setpriv", "--bounding-set", "-sys_ptrace", "
 /// The call timeout of the mount on which a wait must time out.
 const CALL: Duration = Duration::from_secs(3);
 
-fn mount_under(cluster: &DevCluster, wrapper: &[&str], flags: &[&str]) -> OwnMount {
-    let point = cluster.outside().join(wrapper[0]);
-    let mut command = Command::new(wrapper[0]);
-    command.args(&wrapper[1..]).arg(program("cairn-mount")).args(["--metrics", "127.0.0.1:0"]).args(flags);
-    command.arg("--config").arg(cluster.config("mount1")).arg(&point);
-    let log = point.with_extension("log");
-    OwnMount::start(point, log, command, |mut command| command.spawn().expect("the wrapper starts"))
-}
-
 fn locks_behave_as_usual(wrappers: [&[&str]; 2]) {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let [one, two] = wrappers.map(|wrapper| mount_under(&cluster, wrapper, &[]));
+    let [one, two] = wrappers.map(|wrapper| OwnMount::under(&cluster, wrapper, &[]));
     let (one, two, mut cases) = (one.point(), two.point(), Cases::from_environment());
     cases.run(ORDINARY, one, two);
     run_waking(&mut cases, one, two, TIMEOUT);
@@ -51,7 +41,7 @@ fn the_wait_of_an_unseen_caller_times_out_only_after_a_handover() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (seconds, socket) = (CALL.as_secs().to_string(), cluster.outside().join("socket"));
     let flags = ["--call-timeout-s", &seconds, "--supervise", "--handover-socket", socket.to_str().expect("UTF-8")];
-    let inside = mount_under(&cluster, IN_PID_NAMESPACE, &flags);
+    let inside = OwnMount::under(&cluster, IN_PID_NAMESPACE, &flags);
     let mut holder = Locker::with("f", "w", &cluster.mount(1).join("f"));
     holder.expect("posix f wr 0 0 try", "ok");
     let (mut waiter, open) = (Locker::start(), format!("open f w {}", inside.point().join("f").display()));

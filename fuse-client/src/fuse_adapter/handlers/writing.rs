@@ -69,15 +69,22 @@ impl Kind {
     }
 
     /// Ends the write. Fails if the response must wait for its turn.
-    fn performed(self, write: &KernelWrite, bytes: u32, is_buffered: bool) -> Result<Written, Waiting> {
+    fn performed(
+        self,
+        core: &Filesystem,
+        write: &KernelWrite,
+        bytes: u32,
+        is_buffered: bool,
+    ) -> Result<Written, Waiting> {
         let end = write.offset + u64::from(bytes);
+        let newest = || core.last_attributes(write.inode).map_or(end, |file| file.size);
         let raise = match self {
             Self::Mapping => None,
             Self::ThroughPages { size, former: Some(former), .. } if is_buffered => {
                 Some((size, Effect::Extends { former, end }, None))
             }
             Self::ThroughPages { size, .. } => Some((size, raising(write, end), None)),
-            Self::PastPages { size, writer, .. } => match size.try_turn(end) {
+            Self::PastPages { size, writer, .. } => match size.try_turn(end, newest) {
                 None => return Err(Waiting { size, _writer: writer }),
                 turn => Some((size, raising(write, end), turn)),
             },
@@ -148,7 +155,7 @@ impl FuseAdapter {
             && (write.stores_mapping || !core.updates.may_lose_setgid(caller, write.inode))
             && core.kernel_writes.try_write(caller, &write, data, watched.as_ref()) == Buffering::Done
         {
-            let waiting = match kind.performed(&write, bytes, true) {
+            let waiting = match kind.performed(&core, &write, bytes, true) {
                 Ok(written) => {
                     call.served(true);
                     return reply(Ok(written));
@@ -195,7 +202,7 @@ impl FuseAdapter {
             };
             let abandon = |_: &ClientError| admission.current().kernel_writes.abandon(&write);
             let bytes = admission.repeat(attempt).await.inspect_err(abandon)?;
-            Ok(match kind.performed(&write, bytes, false) {
+            Ok(match kind.performed(&admission.current(), &write, bytes, false) {
                 Ok(written) => written,
                 Err(waiting) => waiting.in_turn(write, bytes, (&kernel, serving)).await,
             })

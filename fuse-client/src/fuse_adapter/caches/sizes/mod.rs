@@ -204,9 +204,9 @@ impl Size {
         Turn(self.clone())
     }
 
-    /// Returns the turn of a response that brings this size, if that needs no wait.
-    pub(crate) fn try_turn(&self, size: u64) -> Option<Turn> {
-        self.update(|state| state.admits(size).then(|| self.promise(state, size)))
+    /// Returns the turn of a response that brings this size, if that needs no wait. `newest` returns the file's size.
+    pub(crate) fn try_turn(&self, size: u64, newest: impl FnOnce() -> u64) -> Option<Turn> {
+        self.update(|state| (state.admits(size) && !state.overshoots(size, newest)).then(|| self.promise(state, size)))
     }
 
     fn promise(&self, state: &mut KernelSize, size: u64) -> Turn {

@@ -156,6 +156,10 @@ impl KernelSize {
         self.set.is_some()
     }
 
+    pub(super) fn is_storing(&self) -> bool {
+        self.store.is_some()
+    }
+
     pub(super) fn has_late_rise(&self) -> bool {
         self.rise.is_some()
     }
@@ -227,6 +231,12 @@ impl KernelSize {
     /// response must not raise the size, because Linux would zero the cached bytes from its former size on.
     pub(super) fn admits_setting(&self, newest: u64) -> Option<u64> {
         (!self.is_showing && self.store.is_none()).then(|| newest.min(self.high))
+    }
+
+    /// Returns whether a write takes the size beyond the end of a file whose last page has readers. That happens to an
+    /// append after another client's truncation, because Linux counts from its own size.
+    pub(super) fn overshoots(&self, end: u64, newest: impl FnOnce() -> u64) -> bool {
+        self.paddings > 0 && end > newest()
     }
 
     /// Gives a response its turn. No short READ may now end before the size that it brings.

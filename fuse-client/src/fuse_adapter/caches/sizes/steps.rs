@@ -114,8 +114,8 @@ impl Settler {
 
     /// Returns whether a short READ may be answered although a late write could still raise the size beyond its end.
     ///
-    /// Linux 7.3 makes such a write wait for the READ's page, and drops that page before it raises the size. The client
-    /// cannot tell that write from one whose thread has not run yet, so it also drops the page itself.
+    /// Such a write may have done so already, and wait for the READ's page with the file's lock. The client cannot tell
+    /// it from one whose thread has not run yet, so it drops the page again at once.
     pub(crate) fn pads_beside_write(&self, showing: &Showing, padding: Range<u64>) -> bool {
         let may =
             self.size.update(|state| showing.1.is_some_and(|sent| state.pads_beside_write(sent, padding.clone())));
@@ -148,7 +148,21 @@ impl Settler {
                 }
             }
         };
-        timeout(TURN_TIMEOUT, admitted).await.unwrap_or_else(|_| self.late_turn())
+        let turn = timeout(TURN_TIMEOUT, admitted).await.unwrap_or_else(|_| self.late_turn());
+        // Linux 7.3 drops the last page before a write raises the size. It could wait for a short READ of that page, and
+        // then raise the size under the reader. A write that finds the size raised already does neither.
+        if self.size.0.0.lock().overshoots(end, || self.newest().size) {
+            let raise = async {
+                self.prove(|state| !state.is_storing()).await?;
+                self.size.update(|state| state.stores(end));
+                self.store(end);
+                self.prove(|state| !state.is_storing()).await
+            };
+            if timeout(TURN_TIMEOUT, raise).await != Ok(Ok(())) {
+                KernelWait::WrittenPages.timed_out(Some(self.file.inode));
+            }
+        }
+        turn
     }
 
     /// Waits for the turn of a response that sets the attributes without truncating. Also returns the size for it.

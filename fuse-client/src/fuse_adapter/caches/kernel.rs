@@ -160,11 +160,10 @@ impl Kernel {
         self.changes.grant(inode, ttl.min(LONGEST_TTL), since)
     }
 
-    /// Returns what settles the kernel's size of a file.
-    pub(crate) fn settler(&self, size: Size, file: Attributes, serving: Arc<Serving>) -> Settler {
-        let mounted = self.notifier().zip(self.mount_point.get().cloned());
-        let (notifier, mount_point) = mounted.expect("requests are served only after the mount");
-        Settler { size, file, serving, notifier, mount_point, own_names: self.sizes.own_names.clone() }
+    /// Returns what settles the kernel's size of a file. An adapter without a mount has no such size.
+    pub(crate) fn settler(&self, size: Size, file: Attributes, serving: Arc<Serving>) -> Option<Settler> {
+        let (notifier, mount_point) = self.notifier().zip(self.mount_point.get().cloned())?;
+        Some(Settler { size, file, serving, notifier, mount_point, own_names: self.sizes.own_names.clone() })
     }
 
     /// Begins a change of an inode's attributes. Call this before a request changes the attributes, and drop the result

@@ -93,7 +93,7 @@ impl FuseAdapter {
                 if reads || takes_step {
                     core.cache.pages().drop_unleased(file.inode).await;
                 }
-                let settler = kernel.settler(size, file, serving);
+                let Some(settler) = kernel.settler(size, file, serving) else { return Ok((file, true)) };
                 let is_settled = Box::pin(settler.settle(goal(&file))).await.inspect_err(|_| settler.give_up()).is_ok();
                 kernel.sizes.prune(file.inode, false, || core.is_open(file.inode));
                 return Ok((file, is_settled));

@@ -64,7 +64,7 @@ async fn read_pages(
             Some(file) => file,
             None => core.reader.attributes(request, inode).await?,
         };
-        let settler = kernel.settler(size, file, serving.clone());
+        let Some(settler) = kernel.settler(size, file, serving.clone()) else { return Ok(data) };
         if showing.take().is_some_and(|showing| settler.pads_beside_write(&showing, padding)) {
             return Ok(data);
         }

@@ -48,10 +48,11 @@ pub(super) struct Set(Attributes, Option<Arc<Turn>>);
 impl Setting {
     /// Waits until the response may be sent. Unless it truncates, it gets a size that does not raise the kernel's.
     pub(super) async fn take_turn(self, file: Attributes) -> Set {
-        let Some(size) = self.kernel.sizes.get(file.inode).filter(|_| self.truncation.is_none()) else {
+        let size = self.kernel.sizes.get(file.inode).filter(|_| self.truncation.is_none());
+        let Some(settler) = size.and_then(|size| self.kernel.settler(size, file, self.serving)) else {
             return Set(file, self.truncation);
         };
-        let (turn, size) = Box::pin(self.kernel.settler(size, file, self.serving).turn_to_set()).await;
+        let (turn, size) = Box::pin(settler.turn_to_set()).await;
         Set(Attributes { size, ..file }, Some(Arc::new(turn)))
     }
 }

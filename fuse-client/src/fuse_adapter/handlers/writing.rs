@@ -100,8 +100,9 @@ fn raising(write: &KernelWrite, end: u64) -> Effect {
 impl Waiting {
     async fn in_turn(self, write: KernelWrite, bytes: u32, (kernel, serving): (&Kernel, Arc<Serving>)) -> Written {
         let (end, size) = (write.offset + u64::from(bytes), self.size.clone());
-        let turn = match serving.core().last_attributes(write.inode) {
-            Some(file) => Some(Box::pin(kernel.settler(size.clone(), file, serving).turn(end)).await),
+        let file = serving.core().last_attributes(write.inode);
+        let turn = match file.and_then(|file| kernel.settler(size.clone(), file, serving)) {
+            Some(settler) => Some(Box::pin(settler.turn(end)).await),
             None => None,
         };
         Written { bytes, raise: Some((size, raising(&write, end), turn)) }

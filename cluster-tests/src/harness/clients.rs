@@ -47,7 +47,16 @@ impl OwnMount {
 
     /// Does the same through a program such as `unshare`, after which the mount point is named.
     pub fn under(cluster: &DevCluster, wrapper: &[&str], flags: &[&str]) -> Self {
-        let point = cluster.outside().join(wrapper[0]);
+        Self::wrapped(cluster, wrapper[0], wrapper, flags)
+    }
+
+    /// Does the same in a new PID namespace, where requests have no thread IDs.
+    pub fn in_pid_namespace(cluster: &DevCluster, name: &str) -> Self {
+        Self::wrapped(cluster, name, &["unshare", "--pid", "--fork", "--kill-child"], &[])
+    }
+
+    fn wrapped(cluster: &DevCluster, name: &str, wrapper: &[&str], flags: &[&str]) -> Self {
+        let point = cluster.outside().join(name);
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]).arg(program("cairn-mount")).args(ANY_PORT).args(flags);
         command.arg("--config").arg(cluster.config("mount1")).arg(&point);

@@ -43,8 +43,14 @@ fn reads_and_sizes_are_right_beside_another_clients_changes() {
 #[test]
 fn a_client_needs_no_view_of_its_callers_for_that() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let blind = OwnMount::under(&cluster, &["unshare", "--pid", "--fork", "--kill-child"], &[]);
+    let blind = OwnMount::in_pid_namespace(&cluster, "blind");
     pass_on(&[blind.point().to_owned(), cluster.mount(1)], &[ASKING_CALLS]);
+}
+
+#[test]
+fn a_client_needs_no_way_to_wait_for_a_files_lock_for_that() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    pass_on(&[cluster.add_mount_as_linux("7.0"), cluster.mount(1)], &[ASKING_CALLS]);
 }
 
 /// The client cannot reach a detached mount, so it can raise the kernel's size but not lower it.

@@ -18,9 +18,10 @@ const PLAIN: RenameFlags = RenameFlags::empty();
 /// A kind of queue: its name, how a task is made, the path of a claimed task without its number, and the flags.
 type Queue = (&'static str, fn(&Path), &'static str, RenameFlags);
 
-const QUEUES: [Queue; 6] = [
+const QUEUES: [Queue; 7] = [
     ("file", make_file, "running/", PLAIN),
     ("in-place", make_file, "todo/run-", PLAIN),
+    ("replacing", make_replacing, "todo/run-", PLAIN),
     ("no-replace", make_file, "running/", RenameFlags::NOREPLACE),
     ("linked", make_linked, "running/", PLAIN),
     ("symlink", |path| symlink("input", path).expect("symlink"), "running/", PLAIN),
@@ -29,6 +30,12 @@ const QUEUES: [Queue; 6] = [
 
 fn make_file(path: &Path) {
     fs::write(path, "task").expect("write");
+}
+
+/// The target exists, so Linux may only revalidate its entry, and ignores an error of that lookup.
+fn make_replacing(path: &Path) {
+    make_file(path);
+    make_file(&path.with_file_name(format!("run-{}", path.file_name().expect("a name").display())));
 }
 
 fn make_linked(path: &Path) {
@@ -139,5 +146,17 @@ fn contending_renames_take_effect_one_after_the_other() {
         cases.run_one(name, &mounts[0], |_| one_worker_has_the_token(&mounts, name, flags));
     }
     cases.run_one("exchange", &mounts[0], |_| no_exchange_is_lost(&mounts));
+    cases.finish();
+}
+
+#[test]
+fn one_rename_succeeds_although_the_clients_cannot_tell_their_callers_apart() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let blind = ["one", "two"].map(|name| OwnMount::in_pid_namespace(&cluster, name));
+    let mounts = [blind[0].point().to_owned(), blind[1].point().to_owned(), cluster.mount(1)];
+    let mut cases = Cases::from_environment();
+    for queue in QUEUES {
+        cases.run_one(queue.0, &mounts[0], |_| one_worker_claims_each_task(&mounts, queue));
+    }
     cases.finish();
 }

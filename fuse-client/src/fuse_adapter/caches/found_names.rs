@@ -8,9 +8,9 @@
 //! After a refusal, the directories are *watched*: their attributes get no TTL. Every path through them then begins
 //! with a GETATTR, which shows that a refused call has started again. Only a `rename` checks both directories before its
 //! two lookups. A lookup in a watched directory that directly follows another one is therefore the target of a rename.
-//! This module performs no I/O.
+//! Callers without a thread ID need another rule ([`super::unseen_names`]). This module performs no I/O.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -21,13 +21,12 @@ use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
 
 use super::name_ttls::prune;
+use super::unseen_names::UnseenNames;
 
 /// How long a directory is watched, and how long a record that concerns a single call is kept.
-const CALL_ENDS_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const CALL_ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// The requests that have waited during a handover arrive within this time after the first one.
 const QUEUE_ENDS_WITHIN: Duration = Duration::from_secs(2);
-/// The number of responses that are kept for all threads together that the client cannot see.
-const UNSEEN_ANSWERS: usize = 64;
 
 /// A directory and a name in it.
 pub(crate) type Place = (InodeId, Name);
@@ -36,6 +35,7 @@ pub(crate) type Place = (InodeId, Name);
 #[derive(Debug, Default)]
 pub(crate) struct FoundNames {
     records: Mutex<Records>,
+    pub(crate) unseen: UnseenNames,
     watched: Mutex<HashMap<InodeId, Watch>>,
     /// Whether `watched` has entries, for the requests that find it empty.
     watches: AtomicBool,
@@ -44,8 +44,6 @@ pub(crate) struct FoundNames {
 #[derive(Debug, Default)]
 struct Records {
     threads: HashMap<u32, Thread>,
-    /// The responses to threads that have no ID, with the newest first.
-    unseen: VecDeque<Found>,
     /// When the kernel has last asked to remove an entry from each directory. It held the directory's lock then, so no
     /// rename was between its two lookups.
     changed: HashMap<InodeId, Instant>,
@@ -115,6 +113,8 @@ pub(crate) enum Rival {
     At(Place),
     /// Only a previous client could tell.
     Unknown,
+    /// The caller has no thread ID, and may be any of those that have found the inode under these names.
+    Unseen(Vec<Place>),
 }
 
 impl FoundNames {
@@ -133,6 +133,7 @@ impl FoundNames {
         if matches!(operation, "rename" | "unlink" | "rmdir") {
             prune(&mut records.changed, |_, at| now < *at + CALL_ENDS_WITHIN);
             records.changed.insert(inode, now);
+            self.unseen.was_free(inode, now);
         }
         let Some(record) = records.threads.get_mut(&thread) else { return };
         record.advance(now);
@@ -179,12 +180,6 @@ impl FoundNames {
                 && (earlier.ctime != found.ctime || found.links == 1)
                 && self.records.lock().changed.get(&earlier.place.0).is_none_or(|at| *at < earlier.at)
         };
-        if lookup.thread == 0 {
-            let earlier = self.records.lock().unseen.iter().find(|earlier| earlier.inode == found.inode).cloned();
-            if let Some(earlier) = earlier.filter(|earlier| lookup.arrived < earlier.at + CALL_ENDS_WITHIN) {
-                return has_moved(&earlier).then_some(Rival::At(earlier.place));
-            }
-        }
         match &lookup.before {
             Before::Found(earlier) if has_moved(earlier) => Some(Rival::At(earlier.place.clone())),
             Before::Unknown => Some(Rival::Unknown),
@@ -195,24 +190,18 @@ impl FoundNames {
 
     /// Records that a thread is about to receive the result of its lookup.
     pub(crate) fn sent(&self, thread: u32, (parent, name): (InodeId, &Name), found: &Attributes, now: Instant) {
-        let found = Found { place: (parent, name.clone()), inode: found.inode, ctime: found.ctime, at: now };
-        let mut records = self.records.lock();
+        let place = (parent, name.clone());
         if thread == 0 {
-            records.unseen.truncate(UNSEEN_ANSWERS - 1);
-            records.unseen.push_front(found);
-        } else {
-            let record = records.threads.entry(thread).or_default();
-            record.refusal.take_if(|refusal| !refusal.is_repeated);
-            record.found = Some(found);
+            return self.unseen.found(found, place, now);
         }
+        let mut records = self.records.lock();
+        let record = records.threads.entry(thread).or_default();
+        record.refusal.take_if(|refusal| !refusal.is_repeated);
+        record.found = Some(Found { place, inode: found.inode, ctime: found.ctime, at: now });
     }
 
     /// Records that a lookup is about to be refused. The caller must watch its directory.
-    pub(crate) fn refused(&self, lookup: &Lookup, found: &Attributes, now: Instant) {
-        if lookup.thread == 0 {
-            // The client cannot recognize the repetition, so it refuses only one lookup for each move.
-            return self.sent(0, (lookup.place.0, &lookup.place.1), found, now);
-        }
+    pub(crate) fn refused(&self, lookup: &Lookup, now: Instant) {
         let refusal = Refusal { place: lookup.place.clone(), at: now, is_repeated: false };
         self.records.lock().threads.entry(lookup.thread).or_default().refusal = Some(refusal);
     }
@@ -318,7 +307,7 @@ mod tests {
         if lookup.is_target {
             return "target";
         }
-        names.refused(&lookup, &found, Instant::now());
+        names.refused(&lookup, Instant::now());
         "refused"
     }
 
@@ -366,11 +355,37 @@ mod tests {
     }
 
     #[test]
-    fn threads_without_an_id_are_refused_once_for_each_move() {
-        let names = FoundNames::default();
-        let answers = [("todo", 1), ("done", 2), ("done", 2)];
-        let answers = answers.map(|(name, changed)| look_up(&names, 0, name, file(1, changed), None));
-        assert_eq!(answers, ["found", "refused", "found"]);
+    fn callers_without_an_id_are_refused_until_the_old_directorys_lock_has_been_free() {
+        let (names, begun) = (FoundNames::default(), Instant::now());
+        let at = |milliseconds| begun + Duration::from_millis(milliseconds);
+        let sources = |found, now| names.unseen.sources(&names.begin(0, place("done"), now), &found, None);
+        names.sent(0, (DIRECTORY, &place("todo").1), &file(2, 1), at(2));
+        for other in 10..10_000 {
+            names.sent(0, (DIRECTORY, &place("other").1), &Attributes { inode: InodeId(other), ..file(1, 1) }, at(2));
+        }
+        assert_eq!(sources(file(2, 1), at(3)), [], "hard links");
+        assert_eq!(sources(file(2, 2), at(1) + CALL_ENDS_WITHIN), [place("todo")]);
+        assert_eq!(sources(file(2, 2), at(2) + CALL_ENDS_WITHIN), []);
+        names.unseen.was_unused(file(1, 1).inode, &place("other"), at(3));
+        names.request(0, "rename", DIRECTORY, at(1));
+        names.request(0, "rename", InodeId(8), at(3));
+        assert_eq!(sources(file(2, 2), at(4)), [place("todo")]);
+        names.request(0, "rename", DIRECTORY, at(3));
+        assert_eq!(sources(file(2, 2), at(4)), []);
+    }
+
+    #[test]
+    fn a_slow_lookup_without_an_id_keeps_its_sources() {
+        for waits in [true, false] {
+            let (names, begun) = (FoundNames::default(), Instant::now());
+            names.sent(0, (DIRECTORY, &place("todo").1), &file(1, 1), begun);
+            let (lookup, _guard) = (names.begin(0, place("done"), begun), waits.then(|| names.unseen.waits(begun)));
+            for other in 10..10_000 {
+                let other = Attributes { inode: InodeId(other), ..file(1, 1) };
+                names.sent(0, (DIRECTORY, &place("other").1), &other, begun + CALL_ENDS_WITHIN);
+            }
+            assert_eq!(names.unseen.sources(&lookup, &file(1, 2), None).len(), usize::from(waits));
+        }
     }
 
     #[test]

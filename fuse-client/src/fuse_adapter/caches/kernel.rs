@@ -21,7 +21,7 @@ use parking_lot::RwLockReadGuard;
 
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
-use super::found_names::{FoundNames, Lookup, Rival};
+use super::found_names::{FoundNames, Lookup, Place, Rival};
 use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
@@ -78,6 +78,8 @@ pub(crate) struct Kernel {
     stacks: KernelStacks,
     /// The result of FUSE_INIT.
     pub(crate) agreement: OnceLock<Agreement>,
+    /// The field of that name in the mount's abilities.
+    pub(crate) skips_locks: AtomicBool,
     /// Whether responses get no TTL because a handover is being prepared.
     withholds_ttls: AtomicBool,
     /// The time at which this client took the mount over from another process, if it has done so.
@@ -163,7 +165,8 @@ impl Kernel {
     /// Returns what settles the kernel's size of a file. An adapter without a mount has no such size.
     pub(crate) fn settler(&self, size: Size, file: Attributes, serving: Arc<Serving>) -> Option<Settler> {
         let (notifier, mount_point) = self.notifier().zip(self.mount_point.get().cloned())?;
-        Some(Settler { size, file, serving, notifier, mount_point, own_names: self.sizes.own_names.clone() })
+        let (own_names, skips_locks) = (self.sizes.own_names.clone(), self.skips_locks.load(Ordering::Relaxed));
+        Some(Settler { size, file, serving, notifier, mount_point, own_names, skips_locks })
     }
 
     /// Begins a change of an inode's attributes. Call this before a request changes the attributes, and drop the result
@@ -235,10 +238,44 @@ impl Kernel {
         let cached = || self.names.get()?.other_name(found.inode, place, lookup.arrived);
         // Linux has one entry for a directory, and itself fails a rename that finds it under another parent. A refused
         // revalidation would unmount the file systems below the directory.
-        self.found.rival(lookup, found, cached).filter(|rival| {
-            let is_beside = matches!(rival, Rival::At((parent, _)) if *parent == place.0);
-            found.kind != NodeKind::Directory || (is_beside && !self.moved.is_at(found.inode, place))
+        let is_directory = found.kind == NodeKind::Directory;
+        let matters = |source: &Place| !is_directory || (source.0 == place.0 && !self.moved.is_at(found.inode, place));
+        if lookup.thread == 0 {
+            let sources = self.found.unseen.sources(lookup, found, cached()).into_iter().filter(matters);
+            return Some(Vec::from_iter(sources)).filter(|sources| !sources.is_empty()).map(Rival::Unseen);
+        }
+        self.found.rival(lookup, found, cached).filter(|rival| match rival {
+            Rival::At(source) => matters(source),
+            _ => !is_directory,
         })
+    }
+
+    /// Starts to wait for the lock of an entry's directory, and returns whether it has been free. That shows that every
+    /// rename which had found the entry has ended. Paths through the directory `delays` wait meanwhile.
+    pub(crate) fn pass_lock(
+        self: &Arc<Self>,
+        inode: InodeId,
+        entry: Place,
+        delays: InodeId,
+    ) -> impl Future<Output = bool> + use<> {
+        let (kernel, skips_locks, begun) = (self.clone(), self.skips_locks.load(Ordering::Relaxed), Instant::now());
+        self.found.unseen.begin_pass(delays);
+        let pass = cairn_runtime::task::spawn(async move {
+            let has_passed = match kernel.notifier() {
+                Some(notifier) => {
+                    notifier.pass_directory_lock(entry.0, skips_locks.then(|| entry.1.clone())).await.is_ok()
+                }
+                None => true,
+            };
+            match has_passed {
+                true if skips_locks => kernel.found.unseen.was_unused(inode, &entry, begun),
+                true => kernel.found.unseen.was_free(entry.0, begun),
+                false => {}
+            }
+            kernel.found.unseen.end_pass(delays);
+            has_passed
+        });
+        pass.map(|has_passed| has_passed.unwrap_or(false))
     }
 
     /// Makes every path through a directory request its attributes for a while.
@@ -321,6 +358,9 @@ impl Kernel {
                 }
             }
             self.follow_moves(thread, directory).await;
+            if thread == 0 {
+                self.found.unseen.until_passed(directory).await;
+            }
         };
         let has_lock = async {
             let purpose = self.stacks.purpose(thread).await;

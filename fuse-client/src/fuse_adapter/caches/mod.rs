@@ -14,3 +14,4 @@ pub(super) mod overdue_pages;
 pub(super) mod own_lookup;
 pub(super) mod recent_replies;
 pub(super) mod sizes;
+mod unseen_names;

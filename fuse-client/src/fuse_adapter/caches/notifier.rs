@@ -279,6 +279,13 @@ impl Notifier {
         .await
     }
 
+    /// Waits until a directory's lock is free. Some kernels do so only for a `cached` name, which is then expired.
+    pub(crate) async fn pass_directory_lock(&self, directory: InodeId, cached: Option<Name>) -> io::Result<()> {
+        let too_long = [b'-'; 256];
+        let body = inval_entry(directory, cached.as_ref().map_or(&too_long[..], Name::as_bytes), EXPIRE_ONLY);
+        wait(&self.directories, move |device| send(device, INVAL_ENTRY, &body).map(drop)).await
+    }
+
     /// Makes a call on the mount that may wait for the pages of a file.
     pub(crate) async fn call_mount<T: Send + 'static>(
         &self,

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cairn_client::lifecycle::request::Admission;
@@ -33,6 +34,7 @@ impl FuseAdapter {
             crate::fuse_adapter::mounting::abilities::refuse_file_handles(config)?;
         }
         self.kernel.agreement.get_or_init(|| self.abilities.agreement);
+        self.kernel.skips_locks.store(self.abilities.skips_locks, Ordering::Relaxed);
         if self.abilities.expires_names {
             self.kernel.can_forget_names();
         }
@@ -69,12 +71,16 @@ impl FuseAdapter {
                     false => core.lookups.lookup(caller, parent, wanted).await?,
                 };
                 match kernel.rival(&lookup, &found) {
-                    Some(rival) => Box::pin(settle(&core, caller, &lookup, found, rival)).await,
+                    Some(rival) => Box::pin(settle((&core, &kernel), caller, &lookup, found, rival)).await,
                     None => Ok(Answer::Found(found)),
                 }
             }
         };
-        self.query(call, work, move |result| reply_settled(reply, &ttls, &lookup, result));
+        let waits = (thread == 0).then(|| self.kernel.found.unseen.waits(call.begun));
+        self.query(call, work, move |result| {
+            reply_settled(reply, &ttls, &lookup, result);
+            drop(waits);
+        });
     }
 
     pub(crate) fn readlink(&self, call: Call, ino: INodeNo, reply: ReplyData) {
@@ -106,6 +112,7 @@ impl FuseAdapter {
 
     pub(crate) fn link(&self, call: Call, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let (caller, parent, child) = (call.caller, inode(newparent), checked!(name(newname), reply));
+        self.kernel.found.unseen.was_free(parent, call.begun);
         let (made, ttls) = (child.clone(), self.cache_ttls());
         let (setting, thread) = (self.begin_setting(inode(ino), false), call.thread);
         let work = async move |core: Core| {

@@ -21,7 +21,8 @@ pub(crate) const MAX_BACKGROUND: u16 = 128;
 const PRETEND: &str = "CAIRN_MOUNT_AS_LINUX";
 /// The minor version of the FUSE protocol (7.x) for each Linux version. Debian's 6.1 has the features of 6.5.
 /// The first version is too old, and serves to test the refusal.
-const RELEASES: [(&str, u32); 6] = [("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.5", 38), ("6.6", 39), ("6.12", 41)];
+const RELEASES: [(&str, u32); 7] =
+    [("5.10", 32), ("5.15", 34), ("6.1", 37), ("6.5", 38), ("6.6", 39), ("6.12", 41), ("7.0", 45)];
 /// The oldest supported Linux version. Before 5.12, Linux can return zeros to a reader beside an append, whatever the
 /// server does. Before 5.13, it does not check CAP_LINUX_IMMUTABLE. Only the protocol of 5.14 rules both out.
 const OLDEST: (&str, u32) = ("5.14", 34);
@@ -125,6 +126,8 @@ pub(crate) struct Abilities {
     /// except 6.19 to 7.1.3). A file system that is mounted on the entry stays mounted. Without this feature, the kernel
     /// must not cache directory entries.
     pub(crate) expires_names: bool,
+    /// The invalidation of an entry takes its parent's lock only if the entry is cached (Linux 6.19 to 7.1.3).
+    pub(crate) skips_locks: bool,
     /// Applications can create shared memory mappings of a file even if its reads and writes bypass the page cache
     /// (Linux 6.6). Without this feature, files that may be mapped must use the page cache.
     maps_past_pages: bool,
@@ -161,7 +164,9 @@ impl Abilities {
                 "idmap needs Linux 6.12 or later, and a mount by root or with allow_other; otherwise omit the option",
             ));
         }
-        if may_ignore_invalid_names(&rustix::system::uname().release().to_string_lossy(), config.kernel_abi().1) {
+        let skips_locks = pretended.as_ref().is_some_and(|release| may_ignore_invalid_names(release, minor))
+            || may_ignore_invalid_names(&rustix::system::uname().release().to_string_lossy(), config.kernel_abi().1);
+        if skips_locks {
             tracing::info!("the kernel will not cache directory entries, because it may ignore their invalidation");
             used.remove(InitFlags::FUSE_HAS_EXPIRE_ONLY);
         }
@@ -175,6 +180,7 @@ impl Abilities {
             makes_unnamed: minor >= 37,
             // The client does not need to request this capability, so it only checks whether the kernel has it.
             expires_names: minor >= 38 && agreed.contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
+            skips_locks,
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
             agreement: Agreement { minor, capabilities: agreed.bits() },

@@ -11,13 +11,14 @@ use cairn_client::kernel::kernel_timeouts::KernelWait;
 use cairn_client::lifecycle::serving::Serving;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_runtime::backoff::Backoff;
-use futures::future::OptionFuture;
+use futures::future::{FutureExt, OptionFuture};
 use tokio::time::{sleep, timeout};
 
 use super::own_names::OwnNames;
 use super::state::{Goal, KernelSize, Seen, Sent, Step};
 use super::{Size, Turn};
 use crate::fuse_adapter::caches::notifier::Notifier;
+use crate::fuse_adapter::caches::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// The pauses between two own calls. The first also gives the cheaper evidence time to arrive.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
@@ -54,6 +55,8 @@ pub(crate) struct Settler {
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) mount_point: Arc<Path>,
     pub(crate) own_names: Arc<OwnNames>,
+    /// Whether the kernel lacks a way to wait for the file's lock, so that a delay must replace it.
+    pub(crate) skips_locks: bool,
 }
 
 /// Keeps responses from raising a size that has just been lowered.
@@ -232,7 +235,10 @@ impl Settler {
         let start = |state: &mut KernelSize| (!std::mem::replace(&mut state.is_passing, true)).then(|| state.mark());
         let Some(mark) = start(&mut self.size.0.0.lock()) else { return };
         cairn_runtime::task::spawn(async move {
-            let passed = this.notifier.pass_lock(this.file.inode).await;
+            let passed = match this.skips_locks {
+                true => sleep(TAKES_EFFECT_WITHIN).map(Ok).await,
+                false => this.notifier.pass_lock(this.file.inode).await,
+            };
             this.size.update(|state| {
                 state.is_passing = false;
                 passed.into_iter().for_each(|()| state.unlocked(mark));

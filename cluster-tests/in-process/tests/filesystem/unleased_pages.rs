@@ -15,8 +15,6 @@ async fn pages_without_a_lease_fall_with_the_answer_that_a_read_waits_for() {
     let (_cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
     let other = b.handles.open(caller(), inode, read_write()).await.unwrap();
-    // From here on no lease of the first mount covers the file.
-    write(&b, other, 0, b"bytes").await;
     let caches = Arc::new(RecordingKernel::default());
     a.set_kernel(caches.clone());
     let kernel = Kernel::mount(a);
@@ -29,6 +27,9 @@ async fn pages_without_a_lease_fall_with_the_answer_that_a_read_waits_for() {
             std::mem::take(&mut *caches.pages.lock())
         };
         for _ in 0..2 {
+            // This ends the first mount's lease.
+            tokio::runtime::Handle::current().block_on(write(&b, other, 0, b"bytes"));
+            caches.pages.lock().clear();
             assert_eq!(kernel.ask(READ, inode.0, &fill), (0, b"bytes".to_vec()));
             assert_eq!(dropped(), [inode]);
             assert_eq!(dropped(), [], "they are gone");

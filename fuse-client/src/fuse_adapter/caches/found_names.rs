@@ -20,16 +20,11 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
 
-use super::name_ttls::prune;
+use super::name_ttls::{CALL_ENDS_WITHIN, Place, prune};
 use super::unseen_names::UnseenNames;
 
-/// How long a directory is watched, and how long a record that concerns a single call is kept.
-pub(super) const CALL_ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// The requests that have waited during a handover arrive within this time after the first one.
 const QUEUE_ENDS_WITHIN: Duration = Duration::from_secs(2);
-
-/// A directory and a name in it.
-pub(crate) type Place = (InodeId, Name);
 
 /// The recent lookups of a mount.
 #[derive(Debug, Default)]
@@ -358,7 +353,7 @@ mod tests {
     fn callers_without_an_id_are_refused_until_the_old_directorys_lock_has_been_free() {
         let (names, begun) = (FoundNames::default(), Instant::now());
         let at = |milliseconds| begun + Duration::from_millis(milliseconds);
-        let sources = |found, now| names.unseen.sources(&names.begin(0, place("done"), now), &found, None);
+        let sources = |found, now| names.unseen.sources((&place("done"), now), &found, None);
         names.sent(0, (DIRECTORY, &place("todo").1), &file(2, 1), at(2));
         for other in 10..10_000 {
             names.sent(0, (DIRECTORY, &place("other").1), &Attributes { inode: InodeId(other), ..file(1, 1) }, at(2));
@@ -379,12 +374,12 @@ mod tests {
         for waits in [true, false] {
             let (names, begun) = (FoundNames::default(), Instant::now());
             names.sent(0, (DIRECTORY, &place("todo").1), &file(1, 1), begun);
-            let (lookup, _guard) = (names.begin(0, place("done"), begun), waits.then(|| names.unseen.waits(begun)));
+            let _guard = waits.then(|| names.unseen.waits(begun));
             for other in 10..10_000 {
                 let other = Attributes { inode: InodeId(other), ..file(1, 1) };
                 names.sent(0, (DIRECTORY, &place("other").1), &other, begun + CALL_ENDS_WITHIN);
             }
-            assert_eq!(names.unseen.sources(&lookup, &file(1, 2), None).len(), usize::from(waits));
+            assert_eq!(names.unseen.sources((&place("done"), begun), &file(1, 2), None).len(), usize::from(waits));
         }
     }
 

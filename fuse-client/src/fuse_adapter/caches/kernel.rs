@@ -21,10 +21,10 @@ use parking_lot::RwLockReadGuard;
 
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
-use super::found_names::{FoundNames, Lookup, Place, Rival};
+use super::found_names::{FoundNames, Lookup, Rival};
 use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
-use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Reader};
+use super::name_ttls::{Forget, Moment, Move, NameTtl, NameTtls, Place, Reader};
 use super::notifier::{InvalidateResult, Notifier};
 use super::own_lookup::{fetch_attributes, is_own_thread, look_up, walk_through};
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
@@ -241,7 +241,8 @@ impl Kernel {
         let is_directory = found.kind == NodeKind::Directory;
         let matters = |source: &Place| !is_directory || (source.0 == place.0 && !self.moved.is_at(found.inode, place));
         if lookup.thread == 0 {
-            let sources = self.found.unseen.sources(lookup, found, cached()).into_iter().filter(matters);
+            let sources =
+                self.found.unseen.sources((&lookup.place, lookup.arrived), found, cached()).into_iter().filter(matters);
             return Some(Vec::from_iter(sources)).filter(|sources| !sources.is_empty()).map(Rival::Unseen);
         }
         self.found.rival(lookup, found, cached).filter(|rival| match rival {

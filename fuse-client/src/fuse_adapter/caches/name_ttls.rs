@@ -33,6 +33,11 @@ const DISTRUST: Duration = Duration::from_secs(60);
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum size at which a map of entries or directories is swept for expired items.
 const PRUNE_AT: usize = 1024;
+/// How long a directory is watched, and how long a record that concerns a single call is kept.
+pub(super) const CALL_ENDS_WITHIN: Duration = Duration::from_secs(10);
+
+/// A directory and a name in it.
+pub(crate) type Place = (InodeId, Name);
 
 /// The context in which the kernel processes a response that contains a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

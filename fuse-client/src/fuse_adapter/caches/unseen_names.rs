@@ -1,4 +1,4 @@
-//! Does the work of [`super::found_names`] for callers in another PID namespace, whose requests have no thread ID.
+//! Does the work of `found_names` for callers in another PID namespace, whose requests have no thread ID.
 //!
 //! A rename has its source's directory locked from its first lookup to its end. An inode may therefore appear under a
 //! new name as soon as that lock has been free since the last response about the old name. This module performs no I/O.
@@ -13,8 +13,7 @@ use cairn_proto::protocol::metadata::Attributes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::found_names::{CALL_ENDS_WITHIN, Lookup, Place};
-use super::name_ttls::prune;
+use super::name_ttls::{CALL_ENDS_WITHIN, Place, prune};
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// The names under which such callers have recently found each inode.
@@ -79,13 +78,18 @@ impl UnseenNames {
         }
     }
 
-    /// Returns the names that may be the source of a rename whose target is `lookup`, including the `cached` one.
-    pub(super) fn sources(&self, lookup: &Lookup, found: &Attributes, cached: Option<Place>) -> Vec<Place> {
+    /// Returns the names that may be the source of a rename whose target is being looked up, including the `cached` one.
+    pub(super) fn sources(
+        &self,
+        (target, arrived): (&Place, Instant),
+        found: &Attributes,
+        cached: Option<Place>,
+    ) -> Vec<Place> {
         let records = self.records.lock();
         let may_have_moved = |earlier: &&Found| {
             (earlier.ctime != Some(found.ctime) || found.links == 1)
-                && earlier.place != lookup.place
-                && earlier.may_be_source(lookup.arrived, &records.free)
+                && earlier.place != *target
+                && earlier.may_be_source(arrived, &records.free)
         };
         let earlier = records.names.get(&found.inode).into_iter().flatten().filter(may_have_moved);
         earlier.map(|earlier| earlier.place.clone()).chain(cached).collect()

@@ -13,8 +13,9 @@ use fuser::{Errno, Generation, ReplyEntry};
 use futures::future::join_all;
 
 use crate::fuse_adapter::caches::cache_ttls::CacheTtls;
-use crate::fuse_adapter::caches::found_names::{Lookup, Place, Rival};
+use crate::fuse_adapter::caches::found_names::{Lookup, Rival};
 use crate::fuse_adapter::caches::kernel::Kernel;
+use crate::fuse_adapter::caches::name_ttls::Place;
 use crate::fuse_adapter::callers::caller_task::CallerTask;
 use crate::fuse_adapter::convert::file_attr;
 use crate::fuse_adapter::replies::reply_lookup;

@@ -5,21 +5,18 @@
 use std::ffi::OsStr;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::RenameMode;
 use fuser::{Errno, INodeNo, Owner, RenameFlags, ReplyEmpty};
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::fuse_adapter::FuseAdapter;
 use crate::fuse_adapter::caches::cache_ttls::CacheTtls;
-use crate::fuse_adapter::caches::name_ttls::{Move, NameTtl};
+use crate::fuse_adapter::caches::name_ttls::{Move, NameTtl, Place};
 use crate::fuse_adapter::convert::{inode, name};
 use crate::fuse_adapter::dispatch::{Call, Core};
 use crate::fuse_adapter::replies::{checked, reply_empty};
 use crate::fuse_adapter::snapshots::snapshot_names::check_is_live;
 use cairn_client::filesystem::Caller;
-
-type Place = (InodeId, Name);
 
 /// The moves of cached entries that began before a rename took effect, and the inodes that the rename has changed.
 type Moves = ([Option<Move>; 2], Vec<InodeId>);

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Attributes;
+use cairn_runtime::page_cache::page_bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -133,7 +134,7 @@ impl Size {
     }
 
     fn when_dropped(self, range: Range<u64>) -> impl FnOnce() + Send + use<> {
-        let page = page_bytes();
+        let page = page_bytes() as u64;
         let pages = range.start / page * page..range.end.checked_next_multiple_of(page).unwrap_or(u64::MAX);
         let paddings = self.0.0.lock().paddings();
         move || self.update(|state| state.dropped(&pages, paddings))
@@ -235,10 +236,5 @@ impl Drop for Writer {
 }
 
 fn rest_of_page(size: u64) -> Range<u64> {
-    size..size.next_multiple_of(page_bytes())
-}
-
-fn page_bytes() -> u64 {
-    // SAFETY: The call takes only an integer.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
+    size..size.next_multiple_of(page_bytes() as u64)
 }
